@@ -143,7 +143,11 @@ def run_node(config: Config, on_ready: Callable[[Server], None] | None = None) -
         server = create_server(config)
         _configure_process(server, supervision)
         status = trio.run(_serve, server, supervision, on_ready, strict_exception_groups=True)
-    except (ConfigFileError, ListenError, LoadError, OpenFilesError) as error:
+    except ConfigFileError as error:
+        for line in str(error).strip().split("\n"):
+            log.warning("%s", line)
+        sys.exit(1)
+    except (ListenError, LoadError, OpenFilesError) as error:
         log.warning("%s", error)
         sys.exit(1)
     except Exception:

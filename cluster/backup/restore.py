@@ -18,7 +18,7 @@ import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
-from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, parse_shebang
+from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump, parse_shebang
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
@@ -300,9 +300,12 @@ def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) ->
     with ExitStack() as stack:
         connections = layout.open_connections(stack)
         writers = {primary.node_id: _Writer(primary, connections[primary.node_id]) for primary in layout.primaries}
+        libraries: dict[bytes, bytes] = {}
         for chunk in snapshot.read():
-            for code, writer in itertools.product(chunk.functions, writers.values()):
-                writer.call("FUNCTION", "LOAD", "REPLACE", code)
+            libraries |= {parse_shebang(code)[0]: code for code in chunk.functions}
+            for writer in writers.values() if chunk.functions else ():
+                # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their names collide.
+                writer.call("FUNCTION", "RESTORE", encode_dump(libraries.values()), "REPLACE")
             for group in chunk.groups:
                 for owner, share in group.split(layout.owners, layout.unsharded).items():
                     writers[owner].send(share)

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY
+from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump
 
 from ..admin.connections import AdminConnection, in_parallel
 from ..admin.topology import Member
@@ -71,8 +71,8 @@ def copy_libraries(wanted: Mapping[bytes, bytes], target: Layout) -> None:
         present = read_libraries(primary)
         for name, _ in present.items() - wanted.items():
             primary.connection.call("FUNCTION", "DELETE", name)
-        for _, code in wanted.items() - present.items():
-            primary.connection.call("FUNCTION", "LOAD", code)
+        if wanted.items() - present.items():  # Unlike FUNCTION LOAD, this keeps a library that fails.
+            primary.connection.call("FUNCTION", "RESTORE", encode_dump(wanted.values()), "REPLACE")
 
 
 def mark(target: Layout, marker: Marker) -> None:

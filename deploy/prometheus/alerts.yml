@@ -219,6 +219,15 @@ groups:
     annotations:
       summary: The safeguards of sync mode are off
       remedy: Run `CONFIG SET cluster-allow-data-loss no` on the node.
+  - alert: PyredisLibraryDisabled
+    expr: redis_findings{kind="library_disabled"} > 0
+    for: 10m
+    labels:
+      kind: library_disabled
+      severity: warning
+    annotations:
+      summary: A node has disabled a function library
+      remedy: FUNCTION LIST on the node shows the error. Load a corrected library with `functions load --replace`.
   - alert: PyredisCatalogOverridden
     expr: redis_findings{kind="catalog_overridden"} > 0
     for: 10m

@@ -423,8 +423,9 @@ def _set_error(name: str, reason: str) -> CommandError:
 
 def file_error(reason: str, number: int = 0, line: bytes = b"") -> ConfigFileError:
     """Return the error for an invalid file, which quotes the line with this number unless that is 0."""
-    word = as_text(line.partition(b" ")[0])
-    if word.lower() in SECRET_LINES:
-        line = line[: len(word)] + b" (redacted)"
+    words = line.split()
+    name = as_text(words[0]).lower() if len(words) > 1 else None
+    if name is not None and (name in SECRET_LINES or name not in by_name()):  # It may be a misspelt `requirepass`.
+        line = words[0] + b" (redacted)"
     where = f"Reading the configuration file, at line {number}\n>>> '{as_text(line)}'\n" if number else ""
     return ConfigFileError(f"\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n{where}{reason}\n")

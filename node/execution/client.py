@@ -120,11 +120,13 @@ class BlockedState:
 class TrackingState:
     """One client's CLIENT TRACKING options."""
 
-    __slots__ = ("as_tuple", "client", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
+    __slots__ = ("as_tuple", "client", "flush", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
                  "redirect_broken", "redirect_id")  # fmt: skip
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, flush: Callable[[], None]) -> None:
         self.client = client
+        self.flush = flush
+        """Sends the queued invalidations. Called before the client's permissions change, which would hide some."""
         self.redirect_id = 0
         """The ID of the client that receives the invalidations, or 0 for this client."""
         self.redirect_broken = False
@@ -375,6 +377,8 @@ class Client:
     def switch_user(self, user: Principal) -> None:
         """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
+            if self.tracking is not None:
+                self.tracking.flush()
             self.user = user
             self.flags &= ~CLIENT_NO_LISTENERS
 

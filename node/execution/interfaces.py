@@ -106,6 +106,7 @@ class Principal(Protocol):
 
     name: bytes
     is_unrestricted: bool
+    reads_all_data: bool
     permissions_id: object
     permits: dict[int, dict[bytes, Permit]]
 
@@ -116,6 +117,7 @@ class Principal(Protocol):
     def allows_keys(
         self, command: Command, args: list[bytes], database: int, name: bytes | None, *, is_prefix: bool, write: bool
     ) -> bool: ...
+    def can_read(self, key: bytes, database: int) -> bool: ...
     def allows_any_command(self, *names: bytes) -> bool: ...
     def sufficient_patterns(self, command: Command, database: int) -> Patterns: ...
 

@@ -157,6 +157,10 @@ class Kind(Enum):
         "warning", "tools", "The nodes have different modules",
         "Load the same version on all nodes, or its data may fail to replicate or migrate.",
     )
+    LIBRARY_DISABLED = (
+        "warning", "node", "A node has disabled a function library",
+        "FUNCTION LIST on the node shows the error. Load a corrected library with `functions load --replace`.",
+    )
     CATALOG_OVERRIDDEN = (
         "warning", "node", "A local command has overridden the catalog",
         "Set the value that you want with `config set` or `acl apply`.",

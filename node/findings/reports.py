@@ -33,6 +33,8 @@ def examine_node(name: str, info: Info, *, has_slots: bool, is_replica: bool) ->
             Kind.INTERNAL_ERRORS,
             f"{name} reports internal_errors:{errors}, which indicates a bug in the node or a module",
         )
+    if count := int(info.get("number_of_disabled_libraries", 0)):
+        yield Finding(Kind.LIBRARY_DISABLED, f"{name} failed to load {count} of its function libraries")
     if info.get("cluster_import_in_progress") == "1" and not is_replica:
         yield Finding(Kind.IMPORT_UNFINISHED, "an import is unfinished, so keys neither expire nor are evicted")
     yield from _examine_copy(name, info, has_slots=has_slots)

@@ -1,13 +1,15 @@
 """Logging in Redis's line format.
 
 All modules use `logging.getLogger("pyredis")` with the levels debug, VERBOSE, info (Redis's notice) and warning.
-Anything that may contain keys, values, client names or user names is passed through `user_data`.
+Anything that may contain keys, values, client names or user names is passed through `user_data`. The formatters escape
+every message, so no client can forge a line or send control codes to a terminal.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 import time
 import traceback
 
@@ -18,11 +20,35 @@ PRIMARY, REPLICA, CHILD, SENTINEL = "M", "S", "C", "X"
 
 REDACTED = "*redacted*"
 
+_ECHOED_ARGUMENTS = re.compile(", with args beginning with: .*", re.DOTALL)
+"""The end of the error for an unknown command. It has the password if AUTH was misspelt or has been renamed."""
 
 logging.addLevelName(VERBOSE, "VERBOSE")
 
 
-class LineFormatter(logging.Formatter):
+def escape(text: str) -> str:
+    r"""Replace unprintable characters, and the surrogates that stand for invalid UTF-8, as in `\n` and `\xff`."""
+    return text if text.isprintable() else "".join(map(_escape_character, text))
+
+
+def _escape_character(character: str) -> str:
+    if "\udc80" <= character <= "\udcff":
+        return f"\\x{ord(character) & 0xFF:02x}"
+    return character if character.isprintable() else repr(character)[1:-1]
+
+
+class TextFormatter(logging.Formatter):
+    """The message on one line, followed by its traceback, if any, on indented lines."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        lines = [_ECHOED_ARGUMENTS.sub("", record.getMessage())]
+        if record.exc_info and (error := record.exc_info[1]):
+            hides = formatter.hides_user_data
+            lines += (_format_without_messages(error) if hides else self.formatException(record.exc_info)).split("\n")
+        return "\n    ".join(map(escape, lines))
+
+
+class LineFormatter(TextFormatter):
     """`pid:role date time level text`, e.g. `71:M 20 Nov 2026 20:38:49.012 * Ready` (Redis: serverLogRaw)."""
 
     role = PRIMARY
@@ -33,12 +59,7 @@ class LineFormatter(logging.Formatter):
         mark = "#" if record.levelno >= logging.WARNING else "*" if record.levelno >= logging.INFO else "-"
         if record.levelno < VERBOSE:
             mark = "."
-        text = record.getMessage()
-        if record.exc_info and record.exc_info[1] and self.hides_user_data:
-            text += "\n" + _format_without_messages(record.exc_info[1])
-        elif record.exc_info:
-            text += "\n" + self.formatException(record.exc_info)
-        return f"{os.getpid()}:{self.role} {when}.{int(record.msecs):03d} {mark} {text}"
+        return f"{os.getpid()}:{self.role} {when}.{int(record.msecs):03d} {mark} {super().format(record)}"
 
 
 def _format_without_messages(error: BaseException) -> str:

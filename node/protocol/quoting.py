@@ -1,4 +1,4 @@
-"""Argument splitting and quoting for redis.conf and inline commands.
+"""Argument splitting and quoting for redis.conf, inline commands and INFO.
 
 For any bytes, `split_args(quote(value)) == [value]`.
 """
@@ -6,6 +6,8 @@ For any bytes, `split_args(quote(value)) == [value]`.
 from __future__ import annotations
 
 import re
+
+from ..host.logging import escape
 
 _ESCAPES = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 _SHORT_ESCAPES = {10: b"\\n", 13: b"\\r", 9: b"\\t", 8: b"\\b", 7: b"\\a", 34: b'\\"', 92: b"\\\\"}
@@ -23,6 +25,7 @@ _ARGUMENT = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 """An unquoted part, an optional part in double or single quotes, and the separator."""
+_SEPARATOR = re.compile(b"[#:,= ]")
 _ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 
 
@@ -53,6 +56,11 @@ def quote(value: bytes) -> bytes:
     if not value.translate(None, _UNESCAPED):
         return b'"%b"' % value
     return b'"%b"' % b"".join(map(_QUOTED.__getitem__, value))
+
+
+def field_name(text: str) -> str:
+    """Return text for the name of an INFO field: printable ASCII, with `_` for each separator as in Redis."""
+    return _SEPARATOR.sub(b"_", escape(text).encode("ascii", "backslashreplace")).decode()
 
 
 def quote_if_needed(value: bytes) -> bytes:

@@ -25,6 +25,7 @@ from ..networking.link import Link, LinkError
 from ..networking.outgoing import DisconnectReason, Outgoing, Owner
 from ..protocol.errors import CommandError, is_internal_error, is_missing_dependency
 from ..protocol.parser import RequestParser
+from ..scripting.functions import Policy
 from .identity import ID_LENGTH
 from .transfer import Transfer, TransferError
 
@@ -308,7 +309,7 @@ class PrimaryLink(Owner):
                 self._set_reading(is_replaceable)
                 if not is_replaceable:
                     return  # `cron` comes back.
-                self._replication.persistence.functions.replace_all(transfer.functions)
+                self._replication.persistence.functions.restore_saved(transfer.functions, Policy.FLUSH)
         except (TransferError, CommandError, OSError) as error:
             log.warning("Failed trying to load the MASTER synchronization DB: %s", error)
             self.disconnect("the snapshot cannot be loaded")

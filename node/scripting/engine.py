@@ -10,10 +10,8 @@ from __future__ import annotations
 
 import hashlib
 import os
-import sys
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from math import copysign
 from pathlib import Path
 from typing import Any, Protocol
@@ -41,8 +39,6 @@ UNCHECKED_STRING_BYTES = 1 << 20
 """Shorter strings are passed to Lua without a memory check, because they fit into the reserve."""
 CODE_SHARE = 2
 """Compiled scripts may use 1 / CODE_SHARE of the memory limit. The rest is for running them."""
-
-UNLIMITED_BYTES = sys.maxsize // 2
 
 GC_CYCLES = 3
 """Garbage collections per attempt to free memory. One cycle misses objects that it had already marked as live."""
@@ -76,6 +72,9 @@ class Host(Protocol):
     def interrupt(self) -> bytes | None:
         """Return an error to end the script with, or None to continue. Called periodically while a script runs."""
 
+    def admit_reply(self, size_bytes: int) -> bool:
+        """Return whether the caller's output limit allows a reply of this size. If not, disconnect the caller."""
+
     def setresp(self, version: int) -> None:
         """Select RESP2 or RESP3 for the replies of later calls."""
 
@@ -108,13 +107,7 @@ class ScriptError(Exception):
 
 
 def format_number(value: float) -> bytes:
-    """Format a Lua number as an argument of a command. As in Redis, NaN has a sign there, unlike in a reply.
-
-    Raises:
-        TypeError: If the value is not a number.
-    """
-    if type(value) is bool:
-        raise TypeError("expected a number, not bool")
+    """Format a Lua number as an argument of a command. As in Redis, NaN has a sign there, unlike in a reply."""
     return b"-nan" if value != value and copysign(1, value) < 0 else format_double(float(value))
 
 
@@ -149,7 +142,6 @@ class Engine:
         "_lua",
         "_memory_max_bytes",
         "_run",
-        "_set_memory_max_kb",
     )
 
     def __init__(self, host: Host, memory_max_bytes: int) -> None:
@@ -167,6 +159,7 @@ class Engine:
         functions: dict[str, Callable[..., object]] = {
             "call_packed": host.call_packed,
             "interrupt": host.interrupt,
+            "admit_reply": host.admit_reply,
             "setresp": host.setresp,
             "set_repl": host.set_repl,
             "acl_check_cmd": host.acl_check_cmd,
@@ -201,7 +194,6 @@ class Engine:
         self._run = exports[b"run"]
         self._compile = exports[b"compile"]
         self._load_library = exports[b"load"]
-        self._set_memory_max_kb = exports[b"set_memory_max_kb"]
 
     def _wrap_host_function(self, name: str, function: Callable[..., object]) -> Callable[..., object]:
         """Wrap a host function so that it never raises and never returns more than fits in Lua's memory."""
@@ -241,7 +233,10 @@ class Engine:
             ScriptError: If Lua is out of memory.
         """
         self._require_memory(len(source))
-        compiled = self._compile(source, name)
+        try:
+            compiled = self._compile(source, name)
+        except LuaMemoryError:
+            raise ScriptError(NO_MEMORY) from None
         if compiled[0] is None:
             raise CompileError(compiled[1].decode("latin-1"))
         self._require_memory(0 if is_library else self._memory_max_bytes - self.code_max_bytes)
@@ -290,6 +285,7 @@ class Engine:
         )
         if problem is not None:
             raise ScriptError(problem)
+        self._require_memory(0)  # Otherwise what the library retains would stop all other functions.
 
     def has_memory_for(self, size: int) -> bool:
         """Return whether a string of `size` bytes can be passed to the running script."""
@@ -310,25 +306,9 @@ class Engine:
         self._lua.set_max_memory(0)
         for _ in range(GC_CYCLES):
             self._lua.gccollect()
-        self._set_memory_max(self._memory_max_bytes)
-        return self.memory_bytes
-
-    @contextmanager
-    def unlimited_memory(self) -> Iterator[None]:
-        """Lift the memory limit inside this context."""
-        limit = self._memory_max_bytes
-        self._set_memory_max(UNLIMITED_BYTES)
-        try:
-            yield
-        finally:
-            self._set_memory_max(limit)
-
-    def _set_memory_max(self, size: int) -> None:
         # Functions can retain more than the limit. The reserve must come on top of that.
-        self._lua.set_max_memory(max(size, self.memory_bytes) + RESERVE_BYTES)
-        if size != self._memory_max_bytes:
-            self._memory_max_bytes = size
-            self._set_memory_max_kb(size // 1024)
+        self._lua.set_max_memory(max(self._memory_max_bytes, self.memory_bytes) + RESERVE_BYTES)
+        return self.memory_bytes
 
 
 def _truncate(value: float) -> int:

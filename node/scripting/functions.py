@@ -2,6 +2,9 @@
 
 A library loads completely or not at all, and function names are unique across libraries. Only a library's source code
 is persisted and replicated.
+
+A *saved* library is one that a node has accepted before. It may still fail, since its code can depend on addresses, and
+the limits on the machine. The data must load anyway, so the library is disabled: it has its source, but no functions.
 """
 
 from __future__ import annotations
@@ -10,18 +13,19 @@ import logging
 import re
 from collections import deque
 from collections.abc import Iterable, Sequence
-from contextlib import nullcontext
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
 from ..execution.context import NodeContext
+from ..execution.secrets import mentions_password
+from ..host.logging import user_data
 from ..protocol.errors import CommandError, as_text
 from ..protocol.quoting import split_args
 from ..storage.codecs import rdb
 from ..storage.codecs.errors import RdbFormatError
 from ..storage.types.payload import seal, unseal
-from .engine import FAILED, CallResult, CompileError, ScriptError
+from .engine import FAILED, NO_MEMORY, CallResult, CompileError, ScriptError
 from .flags import ScriptFlags, parse_flags
 from .running import ScriptRunner
 from .scripts import SHEBANG
@@ -34,6 +38,12 @@ IMPORT_LIBRARY = b"pyredis_import"
 CHECKPOINT_PREFIX = b"pyredis-import:"
 """The prefix of the keys in which an import keeps its progress."""
 DELETED_NAMES_MAX = 1024
+LOAD_TIMEOUT_NS = 500_000_000
+SAVED_LOAD_TIMEOUT_NS = 10 * LOAD_TIMEOUT_NS
+"""This machine may be slower than the one that accepted a saved library."""
+FUNCTION_OVERHEAD_BYTES = 400
+"""Roughly what Python needs for a registered function, apart from its name and description."""
+QUOTED_MAX_CHARACTERS = 256
 _NAME = re.compile(rb"[A-Za-z0-9_]+")
 _BAD_NAME = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
 
@@ -46,6 +56,8 @@ class Function:
     callback: Any
     description: bytes | None
     flags: ScriptFlags
+    is_secret: bool
+    """Whether its arguments may contain a password."""
 
 
 @dataclass(slots=True)
@@ -58,7 +70,9 @@ class Library:
     is_adopted: bool = False
     """Whether a slot migration brought the library and no client has loaded it here since."""
     initial_bytes: int = 0
-    """The Lua memory that it retained when a client loaded it, and will retain again on each reload."""
+    """The memory that it retains on each load. The part inside Lua is measured only if a client loads it."""
+    error: str = ""
+    """Why the library is disabled, or "" if it is not."""
 
 
 class Policy(Enum):
@@ -92,20 +106,41 @@ class Functions:
     def get(self, name: bytes) -> Function:
         """Look up a function, ignoring case. Raises CommandError if it does not exist."""
         function = self._functions.get(name) or self._functions.get(name.lower())
-        if function is None:
-            raise CommandError("Function not found")
-        return function
+        if function is not None:
+            return function
+        if disabled := self.disabled:
+            library = as_text(disabled[0].name[:QUOTED_MAX_CHARACTERS])
+            raise CommandError(f"Function not found. The library '{library}' is disabled here: {disabled[0].error}")
+        raise CommandError("Function not found")
 
-    def load(self, code: bytes, *, replace: bool = False, limited: bool = True) -> bytes:
-        """Load a library and return its name. On a CommandError, nothing has changed.
+    @property
+    def disabled(self) -> list[Library]:
+        """The saved libraries that failed to load."""
+        return [library for library in self.libraries.values() if library.error]
 
-        Pass `limited=False` to lift the time and memory limits, for a library that a primary has already accepted.
+    def load(self, code: bytes, *, replace: bool = False) -> bytes:
+        """Load a client's library and return its name. On a CommandError, nothing has changed."""
+        name = parse_shebang(code)[0]
+        known = self.libraries.get(name)
+        if known is not None and not replace and not (known.is_adopted and known.code == code):
+            raise CommandError(f"Library '{as_text(name)}' already exists")
+        self._link([self._build(code, is_saved=False)], replace=True)
+        return name
+
+    def load_saved(self, code: bytes) -> bytes:
+        """Load or disable a library that a node has accepted before, in place of any of that name. Return the name.
+
+        Raises:
+            CommandError: If the shebang is invalid, which no node accepts.
         """
-        known = self.libraries.get(parse_shebang(code)[0])
-        replace = replace or (known is not None and known.is_adopted and known.code == code)
-        library = self._build(code, replace=replace, limited=limited)
-        self._link([library], replace=replace)
-        return library.name
+        name = parse_shebang(code)[0]
+        if name in self.libraries:
+            self.delete(name)
+        try:
+            self._link([self._build(code, is_saved=True)], replace=True)
+        except CommandError as error:
+            self._link([_disable(code, error)], replace=True)
+        return name
 
     def adopt(self, code: bytes) -> bool:
         """Load a library from the source of a slot migration, and return whether it was added.
@@ -113,15 +148,10 @@ class Functions:
         Clients change libraries on each primary in turn, and a migration can run in between. It must neither undo a
         deletion that has reached only this node, nor fail a FUNCTION LOAD that has reached only the source.
         """
-        try:
-            name = parse_shebang(code)[0]
-            if name in self.libraries or name in self.deleted_names:
-                return False
-            self.load(code, limited=False)
-        except CommandError as error:
-            log.warning("Cannot load a library from the source of a slot migration: %s", error.message)
+        name = parse_shebang(code)[0]
+        if name in self.libraries or name in self.deleted_names:
             return False
-        self.libraries[name].is_adopted = True
+        self.libraries[self.load_saved(code)].is_adopted = True
         return True
 
     def delete(self, name: bytes) -> None:
@@ -146,67 +176,79 @@ class Functions:
         """The source of each library, as stored in snapshots."""
         return [library.code for library in self.libraries.values()]
 
-    def load_all(self, codes: Iterable[bytes], *, replace: bool = False) -> None:
-        """Load the libraries of a snapshot. Raises CommandError at the first failure."""
-        for code in codes:
-            self.load(code, replace=replace, limited=False)
-
-    def replace_all(self, codes: Sequence[bytes]) -> None:
-        """Replace all libraries with those of a primary's snapshot. On a CommandError, nothing has changed."""
-        self.restore(codes, Policy.FLUSH, limited=False)
-
     def dump(self) -> bytes:
         """Return the payload of FUNCTION DUMP."""
-        return seal(b"".join(b"%c%b" % (rdb.OPCODE_FUNCTION2, rdb.encode_string(code)) for code in self.codes))
+        return encode_dump(self.codes)
 
-    def restore(self, codes: Sequence[bytes], policy: Policy, *, limited: bool = True) -> None:
-        """Load the libraries of a FUNCTION DUMP payload. On a CommandError, nothing has changed."""
-        replace = policy is not Policy.APPEND
+    def restore_saved(self, codes: Sequence[bytes], policy: Policy) -> None:
+        """Apply `load_saved` to the libraries of a snapshot or a payload. On a CommandError, nothing has changed."""
+        names = {parse_shebang(code)[0] for code in codes}
+        if policy is Policy.FLUSH:
+            self.flush()
+        for name in names & self.libraries.keys():  # A function may have moved from one library to another.
+            self.delete(name)
+        for code in codes:
+            self.load_saved(code)
+
+    def restore(self, codes: Sequence[bytes], policy: Policy, *, may_disable: bool) -> None:
+        """Load the libraries of a client's FUNCTION DUMP payload. On a CommandError, nothing has changed.
+
+        With `may_disable`, a library is disabled if it fails, or if it takes a function name of an earlier one.
+        """
+        libraries, taken = [], set[bytes]()
+        for code in codes:
+            try:
+                library = self._build(code, is_saved=may_disable)
+                if may_disable:
+                    _claim_function_names(library, taken)
+            except CommandError as error:
+                if not may_disable:
+                    raise
+                library = _disable(code, error)
+            libraries.append(library)
         before = [*self.libraries.values()]
         if policy is Policy.FLUSH:
+            self._check_additions([], libraries)
             self.libraries, self._functions = {}, {}
-        try:
-            self._link([self._build(code, replace=True, limited=limited) for code in codes], replace=replace)
-        except Exception:
-            self.libraries, self._functions = {}, {}
-            self._link(before, replace=True)
-            raise
+        self._link(libraries, replace=policy is not Policy.APPEND)
         self.deleted_names += [library.name for library in before if library.name not in self.libraries]
 
-    def _build(self, code: bytes, *, replace: bool, limited: bool) -> Library:
+    def _build(self, code: bytes, *, is_saved: bool) -> Library:
         name, source = parse_shebang(code)
-        if name in self.libraries and not replace:
-            raise CommandError(f"Library '{as_text(name)}' already exists")
-        library = Library(name, code)
+        library, names = Library(name, code), set[bytes]()
         engine = self._runner.engine
+        copied_max_bytes, is_secret = engine.code_max_bytes, mentions_password(source)
 
         def register(name: bytes, callback: Any, description: bytes | bool, flags: bytes) -> CallResult | None:
             if not _NAME.fullmatch(name):
                 return b"ERR " + _BAD_NAME.encode(), FAILED
-            if name.lower() in (known.lower() for known in library.functions):
+            if name.lower() in names:
                 return b"ERR Function already exists in the library", FAILED
             try:
                 found = parse_flags(flag.lower() for flag in flags.split(b",") if flag)
             except KeyError:
                 return b"ERR unknown flag given", FAILED
             text = description if type(description) is bytes else None
-            library.functions[name] = Function(name, callback, text, found)
+            library.initial_bytes += FUNCTION_OVERHEAD_BYTES + 2 * len(name) + len(text or b"")
+            if library.initial_bytes > copied_max_bytes:
+                return NO_MEMORY, FAILED
+            names.add(name.lower())
+            library.functions[name] = Function(name, callback, text, found, is_secret)
             return None
 
-        used_bytes = engine.collect_garbage() if limited else 0
+        used_bytes = 0 if is_saved else engine.collect_garbage()
         try:
-            with nullcontext() if limited else engine.unlimited_memory():
-                compiled = engine.compile(source, b"@user_function", is_library=True)
-                with self._runner.loading(limited=limited):
-                    engine.load(compiled, register)
+            compiled = self._runner.compile(source, b"@user_function", is_library=True)
+            with self._runner.time_limit(SAVED_LOAD_TIMEOUT_NS if is_saved else LOAD_TIMEOUT_NS):
+                engine.load(compiled, register)
         except CompileError as error:
             raise CommandError(f"Error compiling function: {error}") from None
         except ScriptError as error:
             raise CommandError(f"Error registering functions: {as_text(error.text)}") from None
         if not library.functions:
             raise CommandError("No functions registered")
-        if limited:
-            library.initial_bytes = max(0, engine.collect_garbage() - used_bytes)
+        if not is_saved:
+            library.initial_bytes += max(0, engine.collect_garbage() - used_bytes)
         return library
 
     def _link(self, libraries: Sequence[Library], *, replace: bool) -> None:
@@ -229,12 +271,29 @@ class Functions:
             if library.name in names:
                 raise CommandError(f"Library '{as_text(library.name)}' already exists")
             names.add(library.name)
-            for name in library.functions:
-                if name.lower() in functions:
-                    raise CommandError(f"Function {as_text(name)} already exists")
-                functions.add(name.lower())
-        if added and sum(each.initial_bytes for each in (*kept, *added)) > self._runner.engine.code_max_bytes:
+            _claim_function_names(library, functions)
+        added_bytes, kept_bytes = (sum(each.initial_bytes for each in group) for group in (added, kept))
+        if added_bytes and added_bytes + kept_bytes > self._runner.engine.code_max_bytes:
             raise CommandError("Error registering functions: the libraries would exceed half of lua-memory-max")
+
+
+def _claim_function_names(library: Library, taken: set[bytes]) -> None:
+    """Add the library's function names to `taken`, or raise CommandError if one is there already."""
+    for name in library.functions:
+        if name.lower() in taken:
+            raise CommandError(f"Function {as_text(name)} already exists")
+    taken.update(map(bytes.lower, library.functions))
+
+
+def _disable(code: bytes, error: CommandError) -> Library:
+    """Log why a saved library has failed, and return it without functions."""
+    library = Library(parse_shebang(code)[0], code, error=error.message[:QUOTED_MAX_CHARACTERS])
+    log.warning(
+        "The function library '%s' failed to load, and is disabled until FUNCTION LOAD REPLACE succeeds: %s",
+        as_text(library.name[:QUOTED_MAX_CHARACTERS]),
+        user_data(library.error),
+    )
+    return library
 
 
 def parse_shebang(code: bytes) -> tuple[bytes, bytes]:
@@ -260,6 +319,11 @@ def parse_shebang(code: bytes) -> tuple[bytes, bytes]:
     if engine.upper() != ENGINE:
         raise CommandError(f"Engine '{as_text(engine)}' not found")
     return name, newline + rest
+
+
+def encode_dump(codes: Iterable[bytes]) -> bytes:
+    """Return the FUNCTION DUMP payload of these libraries."""
+    return seal(b"".join(b"%c%b" % (rdb.OPCODE_FUNCTION2, rdb.encode_string(code)) for code in codes))
 
 
 def parse_dump(payload: bytes) -> list[bytes]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
+from io import BytesIO
 
 from ..protocol.arguments.numbers import INT_MAX
 
@@ -17,6 +18,7 @@ CACHED_FORMAT_MAX_BYTES = 64
 RESULTS_MAX = 7000
 """Lua's stack holds 8,000 values."""
 
+NUMBER_MAX_BYTES = 1000
 INTEGER_MAX_BYTES = 32
 NATIVE_ALIGNMENT = 8
 SIZES = {"b": 1, "h": 2, "l": 8, "t": 8, "f": 4, "d": 8, "x": 1}
@@ -131,12 +133,19 @@ def _padding(position: int, alignment: int) -> int:
     return (alignment - (position & mask)) & mask
 
 
+def _to_float(value: Value) -> float:
+    """Convert an argument, or raise ValueError. Python would quote all of a long string in that error."""
+    if isinstance(value, bytes) and len(value) > NUMBER_MAX_BYTES:
+        raise ValueError
+    return float(value)
+
+
 def _number(values: list[Value], position: int) -> float:
     if not values:
         raise _Malformed(f"bad argument #{position} to 'pack' (number expected, got nil)")
     value = values.pop(0)
     try:
-        return float(value) if type(value) is bytes else value  # type: ignore[return-value]
+        return _to_float(value) if type(value) is bytes else value  # type: ignore[return-value]
     except ValueError:
         raise _Malformed(f"bad argument #{position} to 'pack' (number expected, got string)") from None
 
@@ -144,7 +153,7 @@ def _number(values: list[Value], position: int) -> float:
 def _to_int(value: Value) -> int:
     """Convert a position or size to an int. Return -1, which callers reject, if it is not a finite number."""
     try:
-        return int(float(value))
+        return int(_to_float(value))
     except (ValueError, OverflowError):
         return -1
 
@@ -154,33 +163,33 @@ def _as_bytes(value: Value) -> bytes:
 
 
 def _pack(format_string: bytes, *arguments: Value) -> bytes:
-    data, values = bytearray(), [*arguments]
+    data, values = BytesIO(), [*arguments]  # Unlike a bytearray, it becomes bytes without another copy.
     for option, size, alignment, order in _parse(format_string):
         if alignment > 1:
-            data += bytes(_padding(len(data), alignment))
+            data.write(bytes(_padding(data.tell(), alignment)))
         position = len(arguments) - len(values) + 2
         if option == "x":
-            data += b"\0"
+            data.write(b"\0")
         elif option in "fd":
             number = _number(values, position)
             try:
-                data += struct.pack(order + option, number)
+                data.write(struct.pack(order + option, number))
             except OverflowError:
-                data += struct.pack(order + option, float("inf") if number > 0 else float("-inf"))
+                data.write(struct.pack(order + option, float("inf") if number > 0 else float("-inf")))
         elif option in "cs":
             if not values:
                 raise _Malformed(f"bad argument #{position} to 'pack' (string expected, got no value)")
             value = _as_bytes(values.pop(0))
             if len(value) < size:
                 raise _Malformed(f"bad argument #{position + 1} to 'pack' (string too short)")
-            data += value[: size or len(value)]
+            data.write(memoryview(value)[: size or len(value)])
             if option == "s":
-                data += b"\0"
+                data.write(b"\0")
         else:
             number = _number(values, position)
             bits = int(number) & (1 << WORD_BITS) - 1 if number == number and abs(number) < 1 << WORD_BITS else 0
-            data += bits.to_bytes(INTEGER_MAX_BYTES, "little")[:size][:: 1 if order == "<" else -1]
-    return bytes(data)
+            data.write(bits.to_bytes(INTEGER_MAX_BYTES, "little")[:size][:: 1 if order == "<" else -1])
+    return data.getvalue()
 
 
 def _integer(data: bytes, order: str, signed: bool) -> float:
@@ -189,7 +198,7 @@ def _integer(data: bytes, order: str, signed: bool) -> float:
     return value - (1 << bits) if signed and bits and value >> (bits - 1) else value
 
 
-def _unpack(format_string: bytes, data: Value = b"", start: Value = 1, *_: Value) -> tuple[Value, ...]:
+def _unpack(format_string: bytes, data: Value = b"", start: Value = 1) -> tuple[Value, ...]:
     data = _as_bytes(data)
     at = _to_int(start) - 1
     if at < 0:

@@ -48,6 +48,7 @@ from .engine import (
     UNCHECKED_STRING_BYTES,
     CallResult,
     Engine,
+    LuaFunction,
     format_number,
 )
 from .flags import ScriptFlags
@@ -62,7 +63,7 @@ LONG_CALL_NS = 5_000_000
 """Check for interruption after a command that takes longer. Lua's hook counts any command as one instruction."""
 
 _INHERITED_FLAGS = CLIENT_READONLY | CLIENT_ASKING | CLIENT_TRUSTED | CLIENT_TRACKING
-LOAD_TIMEOUT_NS = 500_000_000
+COMPILE_TIMEOUT_NS = 5_000_000_000
 _KILLED = b"ERR Script killed by user with %b..."
 _SENT_BY_PRIMARY = CommandError(
     "The busy script was sent by a master instance in the context of replication and cannot be killed.", "UNKILLABLE"
@@ -222,11 +223,7 @@ class ScriptRunner:
 
     def call(self, *args: bytes | float) -> CallResult:
         try:
-            arguments = [value if isinstance(value, bytes) else format_number(value) for value in args]
-        except TypeError:
-            return b"ERR Lua redis lib command arguments must be strings or integers", FAILED
-        try:
-            return self._run_command(arguments)
+            return self._run_command([value if isinstance(value, bytes) else format_number(value) for value in args])
         except Exception as error:
             return self._internal_error(error)
 
@@ -335,6 +332,12 @@ class ScriptRunner:
             elif client.only_slot != slot:
                 raise _Rejected("Script attempted to access keys that do not hash to the same slot")
 
+    def admit_reply(self, size_bytes: int) -> bool:
+        assert self.caller is not None
+        if (connection := self.caller.connection) is not None:
+            connection.hooks.check_output(connection, size_bytes)
+        return connection is None or not connection.closed
+
     def setresp(self, version: int) -> None:
         self._client.resp = RESP3 if version == 3 else RESP2
 
@@ -350,6 +353,8 @@ class ScriptRunner:
         try:
             command = self._context.table.resolve(args)
         except CommandError:
+            return None
+        if not command.takes(len(args)):
             return None
         return self._client.user.denial(command, args, self._client.db.index) is None
 
@@ -444,10 +449,17 @@ class ScriptRunner:
         """End the script at its next interruption check."""
         self._killed = True
 
+    # -- Loading
+
+    def compile(self, source: bytes, name: bytes, *, is_library: bool = False) -> LuaFunction:
+        """Call `Engine.compile` within COMPILE_TIMEOUT_NS, since no client can kill a script that has not started."""
+        with self.time_limit(COMPILE_TIMEOUT_NS):
+            return self.engine.compile(source, name, is_library=is_library)
+
     @contextmanager
-    def loading(self, *, limited: bool) -> Iterator[None]:
-        """Apply LOAD_TIMEOUT_NS to the library that runs inside this context, if `limited`."""
-        self._load_ends_ns = HOST.monotonic_ns() + LOAD_TIMEOUT_NS if limited else None
+    def time_limit(self, timeout_ns: int) -> Iterator[None]:
+        """Interrupt the compiler or the library that runs inside this context after `timeout_ns`."""
+        self._load_ends_ns = HOST.monotonic_ns() + timeout_ns
         try:
             yield
         finally:

@@ -42,6 +42,20 @@ class Scripting:
             found = self._effective_commands[command, flags] = replace(command, flags=names, effective_flags=None)
         return found
 
+    def calls_secret_script(self, command: Command, args: list[bytes]) -> bool:
+        """Return whether a request calls a stored script or function for which `mentions_password` holds.
+
+        So may one that does not exist here, because clients send the same arguments again after loading it.
+        """
+        if len(args) < 2:
+            return False
+        try:
+            if command.name in ("evalsha", "evalsha_ro"):
+                return self.scripts.by_sha1(args[1]).is_secret
+            return command.name in ("fcall", "fcall_ro") and self.functions.get(args[1]).is_secret
+        except CommandError:
+            return True
+
     @property
     def running(self) -> ScriptRunner | None:
         """The runner that is executing a script, or None."""

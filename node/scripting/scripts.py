@@ -11,6 +11,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Any
 
+from ..execution.secrets import mentions_password
 from ..protocol.errors import CommandError, as_text
 from ..protocol.quoting import split_args
 from .engine import CompileError, ScriptError
@@ -32,6 +33,8 @@ class Script:
     body: bytes
     function: Any
     flags: ScriptFlags | None
+    is_secret: bool
+    """Whether its arguments may contain a password."""
 
 
 class Scripts:
@@ -113,14 +116,14 @@ class Scripts:
         if function is None:
             raise CommandError("not enough memory")
         sha1 = hashlib.sha1(body, usedforsecurity=False).hexdigest().encode()
-        script = Script(sha1, body, function, flags)
+        script = Script(sha1, body, function, flags, mentions_password(body))
         self._by_sha1[sha1] = self._by_body[body] = script
         return script
 
     def _compile(self, source: bytes) -> Any:
         """Return the compiled function, or None if Lua is out of memory. Raises CommandError on a syntax error."""
         try:
-            return self._runner.engine.compile(source, b"@user_script")
+            return self._runner.compile(source, b"@user_script")
         except CompileError as error:
             raise CommandError(f"Error compiling script (new function): {error}") from None
         except ScriptError:

@@ -143,7 +143,7 @@ class Server(KeyspaceHooks, ABC):
         self.faults = Faults(context, self.blocking)
         self.latency = LatencyMonitor(config, clock)
         self.sampler = Sampler(context, dispatcher, reactor, stats, self.allocated)
-        self.observation = Observation(context, dispatcher, self.latency)
+        self.observation = Observation(context, dispatcher, self.latency, self.calls_secret_script)
         self.pubsub = PubSub()
         self.tracking = Tracking(context, dispatcher, reactor, clients)
 
@@ -178,6 +178,10 @@ class Server(KeyspaceHooks, ABC):
 
     def on_slow_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, size: int) -> None:
         self.observation.log_slow_command(client, command, args, took_ns, size)
+
+    def calls_secret_script(self, command: Command, args: list[bytes]) -> bool:
+        """Return whether a request calls a stored script that may pass a password to a command."""
+        return False
 
     # Clients
 

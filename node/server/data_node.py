@@ -15,7 +15,7 @@ from ..execution.client import (
     Client,
 )
 from ..execution.client_info import client_type, memory_bytes
-from ..execution.command import CommandTable
+from ..execution.command import Command, CommandTable
 from ..execution.memory.defrag import Defragmenter
 from ..execution.memory.eviction import Eviction
 from ..execution.memory.heap import Heap
@@ -286,6 +286,9 @@ class DataNode(Server):
 
     def admit_growth(self, client: Client, size_bytes: int, more_bytes: int) -> None:
         self.eviction.admit(client, size_bytes, more_bytes)
+
+    def calls_secret_script(self, command: Command, args: list[bytes]) -> bool:
+        return self.scripting.calls_secret_script(command, args)
 
     @property
     def shards(self) -> Shards | None:

@@ -25,7 +25,7 @@ from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import CommandError, LoadingError
 from ..replication.replication import Replication
-from ..scripting.functions import Functions
+from ..scripting.functions import Functions, Policy
 from ..storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ..storage.keyspace import metadata
 
@@ -185,17 +185,17 @@ class Loader:
             verify_checksum=config.rdbchecksum and self.context.state.verifies_checksums,
         )
 
-    def load_functions(self, codes: list[bytes], *, replace: bool = False) -> None:
-        """Load the function libraries found in an RDB file. Raises LoadError if one is invalid."""
+    def load_functions(self, codes: list[bytes]) -> None:
+        """Load the function libraries found in an RDB file. Raises LoadError if one has an invalid shebang."""
         try:
-            self.functions.load_all(codes, replace=replace)
+            self.functions.restore_saved(codes, Policy.REPLACE)
         except CommandError as error:
             raise LoadError(f"Failed loading the functions of the RDB: {error.message}") from None
 
-    def _finish_rdb_load(self, load: FileLoad, *, may_replace: bool = False) -> None:
+    def _finish_rdb_load(self, load: FileLoad) -> None:
         self.keys_loaded = load.keys_loaded
         self.keys_expired = len(load.expired)
-        self.load_functions(load.reader.functions, replace=may_replace)
+        self.load_functions(load.reader.functions)
         log_metadata(load.reader, self.context.clock.real_unix_ms)
         skipped = load.reader.empty_keys_skipped
         text = f"Done loading RDB, keys loaded: {load.keys_loaded}, keys expired: {self.keys_expired}"
@@ -230,7 +230,7 @@ class Loader:
         load = self._file_load(may_replace=merge)
         try:
             load.run()
-            self._finish_rdb_load(load, may_replace=merge)
+            self._finish_rdb_load(load)
         except (OSError, RdbFormatError, LoadError) as error:
             log.warning("DEBUG RELOAD failed: %s", error)
             return False

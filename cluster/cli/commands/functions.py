@@ -62,7 +62,7 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
 @functions.command("list")
 @with_target
 def list_functions(operator: Operator, target: Target) -> None:
-    """List the libraries and their functions. Exits with 1 if a library is missing on some primaries."""
+    """List the libraries and their functions. Exits with 1 if a library is missing or disabled on a primary."""
     with target.read(allow_standalone=True) as topology:
         replies, failures = _ask(operator, topology, "FUNCTION", "LIST")
     found: dict[str, tuple[list[str], set[str]]] = {}
@@ -70,11 +70,14 @@ def list_functions(operator: Operator, target: Target) -> None:
         for library in reply:
             fields = dict(zip(library[::2], library[1::2], strict=True))
             names = [dict(zip(each[::2], each[1::2], strict=True))[b"name"].decode() for each in fields[b"functions"]]
-            found.setdefault(fields[b"library_name"].decode(), (names, set()))[1].add(address)
+            known_names, addresses = found.setdefault(fields[b"library_name"].decode(), ([], set()))
+            known_names[:] = known_names or names
+            if b"error" not in fields:
+                addresses.add(address)
     for name, (names, addresses) in sorted(found.items()):
         missing = [address for address in replies if address not in addresses]
         failures += len(missing)
-        absence = (f"  missing on {', '.join(missing)}", "red") if missing else ""
+        absence = (f"  disabled or missing on {', '.join(missing)}", "red") if missing else ""
         operator.console.print(Text.assemble((name, "cyan"), f"  {', '.join(names)}", absence))
     if failures:
         sys.exit(1)

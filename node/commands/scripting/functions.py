@@ -55,13 +55,15 @@ def fcall_ro(scripting: Scripting, client: Client, args: list[bytes]) -> bytes:
     return _fcall(scripting, client, args, read_only=True)
 
 
+def _may_import(client: Client) -> bool:
+    """Return whether the client may run CLUSTER IMPORTBATCH, as administrators and their tools may."""
+    args = [b"CLUSTER", b"IMPORTBATCH", IMPORT_LIBRARY, b"", b"", b""]
+    return client.user.denial(client.context.table.original[b"cluster|importbatch"], args, client.db.index) is None
+
+
 def _protect_import_marker(client: Client, changed_names: Container[bytes]) -> None:
     """Raise NOPERM if a user who may not import is about to change the library that suspends expiry and eviction."""
-    if IMPORT_LIBRARY not in changed_names or client.flags & CLIENT_TRUSTED:
-        return
-    dispatcher = client.dispatcher
-    args = [b"CLUSTER", b"IMPORTBATCH", IMPORT_LIBRARY, b"", b"", b""]
-    if dispatcher.check_permissions(client, client.context.table.original[b"cluster|importbatch"], args) is not None:
+    if IMPORT_LIBRARY in changed_names and not client.flags & CLIENT_TRUSTED and not _may_import(client):
         message = f"Only a user who may run CLUSTER IMPORTBATCH can change the library '{IMPORT_LIBRARY.decode()}'"
         raise CommandError(message, "NOPERM")
 
@@ -81,7 +83,8 @@ def function_load(scripting: Scripting, client: Client, args: list[bytes]) -> by
         client.db.keyspace.dirty += functions.adopt(args[-1])
         return OK
     _protect_import_marker(client, parse_shebang(args[-1])[:1])
-    name = functions.load(args[-1], replace=len(args) > 3, limited=not client.flags & CLIENT_TRUSTED)
+    is_saved = client.flags & CLIENT_TRUSTED
+    name = functions.load_saved(args[-1]) if is_saved else functions.load(args[-1], replace=len(args) > 3)
     client.db.keyspace.dirty += 1
     return bulk(name)
 
@@ -104,7 +107,8 @@ def _encode_library(client: Client, library: Library, *, with_code: bool) -> byt
     functions = [_encode_function(client, function) for function in library.functions.values()]
     fields = [bulk(b"library_name"), bulk(library.name), bulk(b"engine"), bulk(ENGINE), bulk(b"functions")]
     code = [bulk(b"library_code"), bulk(library.code)] if with_code else []
-    return client.resp.map([*fields, array(functions), *code])
+    error = [bulk(b"error"), bulk(library.error.encode("utf-8", "surrogateescape"))] if library.error else []
+    return client.resp.map([*fields, array(functions), *code, *error])
 
 
 def _require_library_name(args: list[bytes], first: int) -> int:
@@ -170,7 +174,10 @@ def function_restore(scripting: Scripting, client: Client, args: list[bytes]) ->
     functions, codes = scripting.functions, parse_dump(args[2])
     flushed = functions.libraries if policy is Policy.FLUSH else ()
     _protect_import_marker(client, [*flushed, *(parse_shebang(code)[0] for code in codes)])
-    functions.restore(codes, policy, limited=not client.flags & CLIENT_TRUSTED)
+    if client.flags & CLIENT_TRUSTED:
+        functions.restore_saved(codes, policy)
+    else:  # Every start would try a failing library again, so an application cannot store one.
+        functions.restore(codes, policy, may_disable=_may_import(client))
     client.db.keyspace.dirty += 1
     return OK
 

@@ -11,6 +11,7 @@ from ...protocol.errors import CommandError
 from ..client import Client
 from ..client_info import host_of
 from ..interfaces import Reason
+from ..secrets import REDACTED
 from .failed_logins import FREE_FAILURES, LoginKey
 from .users import Users, set_authenticated
 
@@ -54,7 +55,8 @@ def authenticate(users: Users, client: Client, args: list[bytes], name: bytes, p
     is_valid = (user or users.superuser).accepts(password)  # An unknown user takes as long as a known one.
     if user is None or not is_valid:
         assert client.command is not None
-        users.log.add(client, client.command, Reason.AUTH, args[0], name)
+        # An unknown name may be the password, as in `AUTH password user` or `HELLO 3 AUTH password SETNAME name`.
+        users.log.add(client, client.command, Reason.AUTH, args[0], REDACTED if user is None else name)
         if users.failed_logins.record_failure(_login_key(users, client, name), now_ms) == FREE_FAILURES:
             host = host_of(client).decode("utf-8", "backslashreplace")
             log.warning("%d logins from %s have failed: delaying further attempts", FREE_FAILURES, host)

@@ -33,6 +33,7 @@ class User:
         "passwords",
         "permissions_id",
         "permits",
+        "reads_all_data",
         "sanitizes",
         "selectors",
     )
@@ -48,6 +49,8 @@ class User:
         self.passwords: dict[bytes, None] = {}
         self.selectors = [Selector(table, all_channels=all_channels)]
         self.is_unrestricted = False
+        self.reads_all_data = False
+        """Whether `can_read` always holds."""
         self.permits: dict[int, dict[bytes, Permit]] = {}
         """The commands that have been admitted under these rules. See `permits`."""
         self.permissions_id = object()
@@ -182,6 +185,13 @@ class User:
             if each.denial(command, args, (), database) is None
         )
 
+    def can_read(self, key: bytes, database: int) -> bool:
+        """Return whether one selector allows both the database and reading the key, whatever its commands."""
+        return any(
+            (each.databases is None or database in each.databases) and each.allows_key(key, Permission.READ)
+            for each in self.selectors
+        )
+
     def allows_any_command(self, *names: bytes) -> bool:
         """Return whether a selector allows one of these commands, whatever its keys, channels and databases."""
         return any(each.allows_command(self._table.original[name]) for each in self.selectors for name in names)
@@ -200,6 +210,7 @@ class User:
     def update(self) -> None:
         """Put changed rules into effect."""
         self.is_unrestricted = next((each for each in self.selectors if each.allowed), self.selectors[0]).allows_all
+        self.reads_all_data = any(each.all_keys and each.databases is None for each in self.selectors)
         self.permits, self._line = {}, b""
 
 

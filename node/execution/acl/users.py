@@ -20,6 +20,7 @@ from ...protocol.errors import CommandError, as_text
 from ..client import CLIENT_AUTH, CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRACKING, Client
 from ..command import Command, CommandTable
 from ..interfaces import Reason
+from ..secrets import REDACTED, redact
 from .categories import acl_categories
 from .failed_logins import FailedLogins
 from .log import AclLog
@@ -114,6 +115,9 @@ class Users:
         """Add a user, or give its rules to the existing one, whose clients stay logged in."""
         user = self._by_name.setdefault(changed.name, changed)
         if user is not changed:
+            for client in [*self._clients.values()]:
+                if client.user is user and client.tracking is not None:
+                    client.tracking.flush()
             user.adopt_rules(changed)
             self._close_forbidden_feeds(user)
         if user is self.default and not user.needs_password:
@@ -227,7 +231,8 @@ class Users:
             for rule in merge_selector_args(words):
                 user.apply(rule, all_channels=self._all_channels)
         except RuleError as error:
-            text = f"Error loading ACL rule '{_redact(rule)}' for the user named '{as_text(name)}': {error}"
+            shown = as_text(rule if rule.startswith((b"+", b"-")) else REDACTED)  # A password may lack its sign.
+            text = f"Error loading ACL rule '{shown}' for the user named '{as_text(name)}': {error}"
             raise ConfigFileError(text) from None
         user.update()
         return user
@@ -332,7 +337,7 @@ class Users:
             return None
         reason, position = denial
         name = command.name
-        about = name.encode() if reason is Reason.COMMAND else args[position]
+        about = name.encode() if reason is Reason.COMMAND else redact(command, args)[position]
         self.log.add(client, command, reason, about, client.user.name)
         accessed, action = _DENIED[reason]
         if queued:

@@ -14,6 +14,7 @@ from ...native.binding import overridden_in_c
 from ...networking.reactor import Reactor
 from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
+from ...protocol.quoting import field_name
 from ...protocol.reply import NO_REPLY, RESP2
 from ..acl.users import Users
 from ..blocking import Blocking
@@ -389,9 +390,15 @@ class Dispatcher:
         return error.encode()
 
     def count_error(self, code: str) -> None:
-        """Count an error reply. Scripts can invent codes, so long codes and those beyond the limit count as ERR."""
-        if code not in self.errors and (len(code) > ERROR_CODE_LENGTH_MAX or len(self.errors) >= ERROR_CODES_MAX):
-            code = CommandError.code
+        """Count an error reply.
+
+        Scripts can invent codes. So each is escaped for INFO and the metrics, and long codes and those beyond the limit
+        count as ERR.
+        """
+        if code not in self.errors:
+            code = CommandError.code if len(code) > ERROR_CODE_LENGTH_MAX else field_name(code)
+            if code not in self.errors and len(self.errors) >= ERROR_CODES_MAX:
+                code = CommandError.code
         self.errors[code] = self.errors.get(code, 0) + 1
 
     def _reply_to_exception(self, client: Client, command: Command, args: list[bytes], error: Exception) -> bytes:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from ...protocol.quoting import quote
 from ..client import CLIENT_MONITOR, CLIENT_SCRIPT, Client
 from ..command import Command
-from .secrets import redacted
 
 if TYPE_CHECKING:
     from .observation import Observation
@@ -57,7 +56,7 @@ class Monitors:
         if client.context.state.is_loading or not self._clients:
             return
         seconds, microseconds = divmod(client.clock.uncached_unix_us(), 1_000_000)
-        words = b" ".join(map(quote, redacted(command, args)))
+        words = b" ".join(map(quote, self._observation.redact(command, args)))
         line = b"+%d.%06d [%d %b] %b\r\n" % (seconds, microseconds, client.db.index, _origin(client), words)
         for monitor in [*self._clients]:
             if monitor.frontend is None:  # A gateway client monitors every node through its upstream connections.

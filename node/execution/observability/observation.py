@@ -7,6 +7,7 @@ calls this module only when one is exceeded. Registering an observer with `watch
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
 
 from ...networking.traffic import request_bytes
 from ...protocol.errors import CommandError
@@ -15,12 +16,12 @@ from ..command import Command
 from ..context import NodeContext
 from ..dispatch.dispatcher import UNLIMITED, Dispatcher, Observer
 from ..histogram import UNTRACKED
+from ..secrets import redact
 from .command_log import CommandLog, SlowTotals
 from .hot_keys import HotKeys
 from .latency import LatencyMonitor
 from .monitors import Monitors
 from .recorder import Recorder
-from .secrets import redacted
 from .slot_stats import SlotStats
 
 HOT_SLOTS_SHOWN = 3
@@ -46,7 +47,14 @@ class _RequestSizes:
 class Observation:
     """Owns the command logs and the command observers."""
 
-    def __init__(self, context: NodeContext, dispatcher: Dispatcher, latency: LatencyMonitor) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        dispatcher: Dispatcher,
+        latency: LatencyMonitor,
+        calls_secret_script: Callable[[Command, list[bytes]], bool],
+    ) -> None:
+        self._calls_secret_script = calls_secret_script
         self._config = config = context.config
         self._clock = context.clock
         self._context = context
@@ -158,7 +166,11 @@ class Observation:
         if log.entries_max and "skip_slowlog" not in command.flags:
             caller = client.origin
             now_s = self._clock.uncached_unix_us() // 1_000_000
-            log.add(now_s, value, redacted(command, args), caller.peer, caller.name)
+            log.add(now_s, value, self.redact(command, args), caller.peer, caller.name)
+
+    def redact(self, command: Command, args: list[bytes]) -> list[bytes]:
+        """Return a request without anything that may be a password."""
+        return redact(command, args, calls_secret_script=self._calls_secret_script(command, args))
 
     def stats_fields(self) -> dict[str, object]:
         """Return the slow log's fields of INFO stats."""

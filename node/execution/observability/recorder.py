@@ -12,7 +12,6 @@ from ...protocol.reply import array, bulk, integer
 from ..client import CLIENT_REPLICA, CLIENT_SCRIPT, CLIENT_TRUSTED, Client
 from ..command import Command
 from .command_log import truncate_args
-from .secrets import redacted
 
 if TYPE_CHECKING:
     from .observation import Observation
@@ -60,7 +59,7 @@ class Recorder:
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.
         if command.is_data_command and self.entries.maxlen and not _SENTINEL_NAME.fullmatch(client.name):
-            words = truncate_args(redacted(command, args))
+            words = truncate_args(self._observation.redact(command, args))
             entry = array([integer(client.clock.uncached_unix_us()), *map(bulk, words)])
             if len(self.entries) == self.entries.maxlen:
                 self._entries_bytes -= block_bytes(getsizeof(self.entries.popleft()))

@@ -2,6 +2,8 @@
 
 A key is tracked before its value is sent, and untracked when its invalidation is sent. The table is bounded by
 `tracking-table-max-keys`. A RESP3 client is notified when its redirect target is gone.
+
+BCAST reports only the keys that the client's user may read. Other modes report keys that the client has named itself.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Sequence
 
+import hiredis
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...networking.reactor import Reactor
@@ -21,6 +24,7 @@ from ..client import CLIENT_CACHING, CLIENT_PUBSUB, CLIENT_TRACKING, Client, Tra
 from ..command import Command
 from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
+from ..interfaces import Principal
 
 CHANNEL = b"__redis__:invalidate"
 """The channel on which a RESP2 redirect target receives invalidations."""
@@ -36,8 +40,8 @@ class _Prefix:
 
     def __init__(self) -> None:
         self.listeners: dict[TrackingState, None] = {}
-        self.changed: dict[bytes, TrackingState | None] = {}
-        """The keys changed in this event-loop iteration, each with the tracking client that changed it."""
+        self.changed: dict[tuple[bytes, int], TrackingState | None] = {}
+        """The keys changed in this event-loop iteration, with their databases, and the tracking client that did it."""
 
 
 Holders = dict[bytes, tuple[TrackingState, ...]]
@@ -169,7 +173,7 @@ class Tracking:
             self._invalidate_removed_key(key, holders, self._author)
         if self._prefixes:
             has_author = event not in (b"expired", b"hexpired")
-            self._queue_broadcast(key, self._author if has_author else None)
+            self._queue_broadcast(key, database.index, self._author if has_author else None)
 
     def _invalidate_removed_key(
         self, key: bytes, holders: tuple[TrackingState, ...], author: TrackingState | None
@@ -188,11 +192,11 @@ class Tracking:
         caller = self._dispatcher.caller
         return caller.tracking if caller is not None else None
 
-    def _queue_broadcast(self, key: bytes, author: TrackingState | None) -> None:
+    def _queue_broadcast(self, key: bytes, database: int, author: TrackingState | None) -> None:
         """Queue a change for BCAST clients, which are notified at the end of the event-loop iteration."""
         for name, prefix in self._prefixes.items():
             if key.startswith(name):
-                prefix.changed[key] = author
+                prefix.changed[key, database] = author
                 self._reactor.schedule(self)
 
     def on_db_emptied(self, database: Database) -> None:
@@ -205,16 +209,25 @@ class Tracking:
     def flush(self) -> None:
         """Send queued invalidations at the end of an event-loop iteration, before output is flushed."""
         self._are_caches_empty = False
-        for prefix in self._prefixes.values():
+        self.send_broadcasts()
+
+    def send_broadcasts(self) -> None:
+        """Send each BCAST client the queued keys that its user may read. O(keys * distinct permissions + clients)."""
+        for prefix in [each for each in self._prefixes.values() if each.changed]:
             changed, prefix.changed = prefix.changed, {}
-            everything = bulk_array([*changed]) if changed else b""
-            for tracked in self._recipients(prefix.listeners) if changed else ():
-                if tracked.no_loop:
-                    others = [key for key, author in changed.items() if author is not tracked]
-                    if others:
-                        self.invalidate(tracked, bulk_array(others))
-                else:
-                    self.invalidate(tracked, everything)
+            messages: dict[object, bytes] = {}
+            for tracked in self._recipients(prefix.listeners):
+                user = tracked.client.user
+                audience = tracked if tracked.no_loop else user.reads_all_data or user
+                if audience not in messages:
+                    keys = {
+                        key: None
+                        for (key, database), author in changed.items()
+                        if author is not audience and (user.reads_all_data or user.can_read(key, database))
+                    }
+                    messages[audience] = bulk_array([*keys]) if keys else b""
+                if messages[audience]:
+                    self.invalidate(tracked, messages[audience])
 
     def _recipients(self, clients: Iterable[TrackingState]) -> list[TrackingState]:
         """On a replica, leave out gateways: the primary reports the same changes to them."""
@@ -261,11 +274,29 @@ class Tracking:
                     client.push(RESP3.push([bulk(b"tracking-redir-broken"), integer(tracked.redirect_id)]))
                 return
             client = target
-        payload = client.resp.null if keys is None else keys
+        payload = client.resp.null if keys is None or self._would_reveal(keys, tracked, client.user) else keys
         if client.resp is RESP3:
             client.push(RESP3.push([bulk(b"invalidate"), payload]))
         elif tracked.redirect_id and client.flags & CLIENT_PUBSUB:
             client.push(RESP2.push([bulk(b"message"), bulk(CHANNEL), payload]))
+
+    def _would_reveal(self, keys: bytes, tracked: TrackingState, recipient: Principal) -> bool:
+        """Return whether the keys were chosen under other permissions than the recipient's, and it may not read one.
+
+        That takes a REDIRECT to another user's connection, or a gateway's client, whose keys the nodes choose by their
+        own copy of the rules. Leaving the key out would leave it in the cache, so everything is invalidated instead.
+        """
+        user = tracked.client.user
+        is_filtered_elsewhere = tracked.is_broadcast and tracked.client.frontend is not None
+        if recipient.reads_all_data or (recipient is user and not is_filtered_elsewhere):
+            return False
+        reader = hiredis.Reader()
+        reader.feed(keys)
+        for key in reader.gets():
+            databases = [each.index for each in self._keyspace.databases if user.can_read(key, each.index)]
+            if not databases or not all(recipient.can_read(key, index) for index in databases):
+                return True
+        return False
 
 
 def check_prefixes(known: Iterable[bytes], wanted: Sequence[bytes]) -> None:

@@ -4,11 +4,11 @@
 -- where its running time is bounded. Everything else is matched here, where a hook can interrupt, by the same rules:
 -- https://www.lua.org/manual/5.1/manual.html#5.4.1
 
-local string, raise = ...
+local string, raise, with_hooks, poll_host = ...
 local byte, char, sub = string.byte, string.char, string.sub
 local c_find, c_match, c_gmatch, c_gsub = string.find, string.match, string.gmatch, string.gsub
-local concat, floor, ipairs, max, rawset, setmetatable, tonumber, type, unpack =
-    table.concat, math.floor, ipairs, math.max, rawset, setmetatable, tonumber, type, unpack
+local concat, floor, getmetatable, ipairs, max, min, rawset, setmetatable, tonumber, type, unpack =
+    table.concat, math.floor, getmetatable, ipairs, math.max, math.min, rawset, setmetatable, tonumber, type, unpack
 
 local STEPS_MAX = 1e7 -- steps of the C matcher, about 50 ms
 local STEPS_SINGLE_MAX = 1e8 -- without backtracking, at most a second
@@ -16,15 +16,23 @@ local STEPS_LITERAL_MAX = 1e10 -- for a literal search, where a step is part of 
 local PATTERN_SHORT_BYTES = 32 -- steps take longer with patterns above this size
 local PATTERN_MAX_BYTES = 1e6
 local REPETITIONS_MAX = 200 -- each one uses a C stack frame
+local LUA_REPETITIONS_MAX = 1000 -- each one uses a Lua stack frame
 local PATTERNS_MAX = 1000 -- size of the cache of short patterns, which counts toward the memory limit
 local PATTERN_CACHED_BYTES = 200
-local SPECIALS = "[%^%$%*%+%?%.%(%)%[%%%-]"
+local SUBJECT_LONG_BYTES = 1e6 -- the host is polled before a search of more
+local SUBJECT_SHORT_BYTES = 1000 -- it has no more matches than there are instructions between two hooks
 local CAPTURES_MAX = 32
 local UNFINISHED, POSITION = -1, -2
 
 -- Parsing patterns
 
 local function malformed(reason) raise("malformed pattern (" .. reason .. ")") end
+
+-- Whether string.find searches for the pattern as it is. For this, as for matching, a pattern ends at its first NUL.
+local function is_literal(pattern)
+    local special = c_find(pattern, "[%z%^%$%*%+%?%.%(%[%%%-]")
+    return not special or byte(pattern, special) == 0
+end
 
 -- Return the end of the class that starts at `at`: a character, %x or [set].
 local function class_end(pattern, at)
@@ -54,8 +62,9 @@ local function codes_of(class)
 end
 
 local function parse(pattern)
+    pattern = c_match(pattern, "^%Z*")
     if #pattern > PATTERN_MAX_BYTES then malformed("more than " .. PATTERN_MAX_BYTES .. " bytes") end
-    local items, at, open = {}, 1, 0
+    local items, at, open, repetitions = {}, 1, 0, 0
     local anchored = sub(pattern, 1, 1) == "^"
     if anchored then at = 2 end
     while at <= #pattern do
@@ -86,7 +95,10 @@ local function parse(pattern)
             item = {kind = "class", codes = codes_of(sub(pattern, at, stop))}
             at = stop + 1
             local repetition = sub(pattern, at, at)
-            if repetition ~= "" and c_find("*+-?", repetition, 1, true) then item.repetition, at = repetition, at + 1 end
+            if repetition ~= "" and c_find("*+-?", repetition, 1, true) then
+                item.repetition, at, repetitions = repetition, at + 1, repetitions + 1
+                if repetitions > LUA_REPETITIONS_MAX then raise("pattern too complex") end
+            end
         end
         items[#items + 1] = item
     end
@@ -96,7 +108,7 @@ end
 -- Return the longest subject that the C matcher handles within STEPS_MAX. In the worst case it tries every way to
 -- divide the subject among the non-final repetitions, from every start position.
 local function length_max(pattern)
-    if not c_find(pattern, SPECIALS) then return STEPS_SINGLE_MAX / #pattern end
+    if is_literal(pattern) then return STEPS_SINGLE_MAX / #pattern end
     local items, anchored = parse(pattern)
     local choices, optional = 0, 0
     for at, item in ipairs(items) do
@@ -109,20 +121,25 @@ local function length_max(pattern)
         end
     end
     if choices + optional > REPETITIONS_MAX then return -1 end
-    if choices + optional == 0 then
-        local is_single = #items == 1 and #pattern <= PATTERN_SHORT_BYTES
-        return (anchored or is_single) and 1 / 0 or STEPS_SINGLE_MAX / #pattern
-    end
+    local one_pass = #pattern <= PATTERN_SHORT_BYTES and 1 / 0 or STEPS_SINGLE_MAX / #pattern
+    if choices + optional == 0 then return (anchored or #items == 1) and one_pass or STEPS_SINGLE_MAX / #pattern end
     if not anchored then choices = choices + 1 end
     local steps = STEPS_MAX / 2 ^ optional / max(1, #pattern / PATTERN_SHORT_BYTES)
-    return choices == 0 and (steps >= 1 and 1 / 0 or -1) or floor(steps ^ (1 / choices)) - 1
+    return choices == 0 and (steps >= 1 and one_pass or -1) or floor(steps ^ (1 / choices)) - 1
 end
 
 local cache, cache_size = nil, PATTERNS_MAX
 
--- Whether the C matcher will finish quickly. It also gets non-string arguments, so that it raises its usual errors.
-local function is_quick(text, pattern)
-    if type(text) ~= "string" or type(pattern) ~= "string" then return true end
+local function coerce(value) return type(value) == "number" and value .. "" or value end
+
+-- Return the arguments as the C matcher sees them, and whether it will finish quickly. That includes invalid arguments,
+-- so that it raises its usual errors. The last result is the length of a valid subject, or else 0.
+local function examine(text, pattern)
+    if type(text) ~= "string" or type(pattern) ~= "string" then
+        text, pattern = coerce(text), coerce(pattern)
+        if type(text) ~= "string" or type(pattern) ~= "string" then return text, pattern, true, 0 end
+    end
+    if #text > SUBJECT_LONG_BYTES then poll_host() end
     local limit = cache and cache[pattern]
     if not limit and #pattern > PATTERN_CACHED_BYTES then
         limit = length_max(pattern)
@@ -131,7 +148,7 @@ local function is_quick(text, pattern)
         limit = length_max(pattern)
         cache[pattern], cache_size = limit, cache_size + 1
     end
-    return #text <= limit
+    return text, pattern, #text <= limit, #text
 end
 
 -- Matching
@@ -264,9 +281,9 @@ local function captures(start, stop, capture, count)
 end
 
 local function first_position(text, from)
-    from = tonumber(from) or 1
+    from = floor(tonumber(from) or 1)
     if from < 0 then from = #text + from + 1 end
-    return from < 1 and 1 or from
+    return from >= 1 and min(from, #text + 1) or 1
 end
 
 -- Search for a literal string in linear time (Knuth-Morris-Pratt).
@@ -290,9 +307,12 @@ end
 local exports = {}
 
 function exports.find(text, pattern, from, plain)
-    if not plain and is_quick(text, pattern) then return c_find(text, pattern, from) end
-    if plain or not c_find(pattern, SPECIALS) then
+    local is_quick
+    if not plain then text, pattern, is_quick = examine(text, pattern) end
+    if is_quick then return c_find(text, pattern, from) end
+    if plain or is_literal(pattern) then
         local are_texts = type(text) == "string" and type(pattern) == "string"
+        if are_texts and #text > SUBJECT_LONG_BYTES then poll_host() end
         if not are_texts or #text * #pattern <= STEPS_LITERAL_MAX then return c_find(text, pattern, from, true) end
         return search_literal(text, pattern, first_position(text, from))
     end
@@ -301,14 +321,16 @@ function exports.find(text, pattern, from, plain)
 end
 
 function exports.match(text, pattern, from)
-    if is_quick(text, pattern) then return c_match(text, pattern, from) end
+    local text, pattern, is_quick = examine(text, pattern)
+    if is_quick then return c_match(text, pattern, from) end
     local start, stop, capture, count = search(text, pattern, first_position(text, from))
     if start then return captures(start, stop, capture, count > 0 and count or 1) end
 end
 
 function exports.gmatch(text, pattern)
-    if is_quick(text, pattern) then return c_gmatch(text, pattern) end
-    if byte(pattern) == 94 then pattern = "%" .. pattern end -- in gmatch, ^ is a literal character
+    if type(pattern) == "string" and byte(pattern) == 94 then pattern = "%" .. pattern end -- here, ^ is no anchor
+    local text, pattern, is_quick = examine(text, pattern)
+    if is_quick then return c_gmatch(text, pattern) end
     local begin, capture, level = new_matcher(text, (parse(pattern)))
     local from = 1
     return function()
@@ -343,9 +365,23 @@ local function replacement(value, start, stop, capture, count, whole)
     return result
 end
 
+-- Return a replacement with which the C version of gsub can be interrupted, or nil if there is none.
+local function guard_replacement(text, value)
+    if type(value) == "string" then -- a long run of %1 takes time at each match, even if it adds nothing to the result
+        local is_long = #value > PATTERN_SHORT_BYTES and #text * #value > STEPS_SINGLE_MAX
+        return not (is_long and c_find(value, "%", 1, true)) and value or nil
+    end
+    if type(value) == "table" and getmetatable(value) ~= nil then return function(key) return value[key] end end
+    return with_hooks(value)
+end
+
 function exports.gsub(text, pattern, value, limit)
-    local kind = type(value)
-    if is_quick(text, pattern) or not c_find("string number table function", kind, 1, true) then
+    local text, pattern, is_quick, length = examine(text, pattern)
+    if is_quick and length > SUBJECT_SHORT_BYTES then
+        local guarded = guard_replacement(text, value)
+        value, is_quick = guarded or value, guarded ~= nil
+    end
+    if is_quick or not c_find("string number table function", type(value), 1, true) then
         return c_gsub(text, pattern, value, limit)
     end
     local items, anchored = parse(pattern)

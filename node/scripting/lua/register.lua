@@ -3,6 +3,8 @@
 local register, fail = ...
 local error, lower, pairs, select, tostring, type = error, string.lower, pairs, select, tostring, type
 
+local FLAGS_MAX_BYTES = 1000
+
 local function is_text(value) return type(value) == "string" or type(value) == "number" end
 
 local function flags_text(flags)
@@ -10,6 +12,7 @@ local function flags_text(flags)
     for at = 1, #flags do
         if not is_text(flags[at]) then fail("unknown flag given") end
         text = text .. tostring(flags[at]) .. ","
+        if #text > FLAGS_MAX_BYTES then fail("unknown flag given") end
     end
     return text
 end

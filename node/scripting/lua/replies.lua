@@ -1,13 +1,14 @@
 -- Conversion between RESP replies and Lua values, following Redis's rules for scripts.
 
-local string, host = ...
+local string, host, check_reply = ...
 local byte, find, format, gsub, sub = string.byte, string.find, string.format, string.gsub, string.sub
 local concat, getmetatable, next, pairs, select, tonumber, type =
-    table.concat, getmetatable, next, pairs, select, tonumber, type
+    table.concat, debug.getmetatable, next, pairs, select, tonumber, type
 
 local NESTING_MAX = 3000 -- deeper levels become an error, as in Redis when its stack is full
+local UNCHECKED_BYTES = 262144 -- a reply can grow by this much between two checks of its limits
 
-local exports = {}
+local exports = {UNCHECKED_BYTES = UNCHECKED_BYTES}
 
 -- RESP to Lua
 
@@ -85,6 +86,18 @@ local function bulk(text) return "$" .. #text .. "\r\n" .. text .. "\r\n" end
 local function on_one_line(text) return (gsub(text, "[\r\n]", " ")) end
 
 local encode_value
+local reply_bytes, checked_bytes -- counted while encoding, because tables can repeat strings and share subtables
+
+-- Append a part, and return the new size.
+local function append(parts, size, part)
+    reply_bytes = reply_bytes + #part
+    if reply_bytes > checked_bytes + UNCHECKED_BYTES then
+        check_reply(reply_bytes, 2) -- the joined parts, and the host's copy
+        checked_bytes = reply_bytes
+    end
+    parts[size + 1] = part
+    return size + 1
+end
 
 -- Each encoder appends to `parts` and returns its new size.
 local function encode_map(parts, size, map, client_resp, script_resp, depth)
@@ -95,7 +108,7 @@ local function encode_map(parts, size, map, client_resp, script_resp, depth)
         size = encode_value(parts, size, value, client_resp, script_resp, depth)
         count = count + 1
     end
-    parts[head] = client_resp == 3 and "%" .. count .. "\r\n" or "*" .. 2 * count .. "\r\n"
+    append(parts, head - 1, client_resp == 3 and "%" .. count .. "\r\n" or "*" .. 2 * count .. "\r\n")
     return size
 end
 
@@ -106,7 +119,7 @@ local function encode_set(parts, size, set, client_resp, script_resp, depth)
         size = encode_value(parts, size, member, client_resp, script_resp, depth)
         count = count + 1
     end
-    parts[head] = (client_resp == 3 and "~" or "*") .. count .. "\r\n"
+    append(parts, head - 1, (client_resp == 3 and "~" or "*") .. count .. "\r\n")
     return size
 end
 
@@ -116,15 +129,14 @@ local function encode_array(parts, size, array, client_resp, script_resp, depth)
     local value = array[1]
     while value ~= nil do
         if type(value) == "string" then
-            size = size + 1
-            parts[size] = "$" .. #value .. "\r\n" .. value .. "\r\n"
+            size = append(parts, size, "$" .. #value .. "\r\n" .. value .. "\r\n")
         else
             size = encode_value(parts, size, value, client_resp, script_resp, depth)
         end
         count = count + 1
         value = array[count + 1]
     end
-    parts[head] = "*" .. count .. "\r\n"
+    append(parts, head - 1, "*" .. count .. "\r\n")
     return size
 end
 
@@ -161,16 +173,10 @@ end
 function encode_value(parts, size, value, client_resp, script_resp, depth)
     local kind = type(value)
     if kind == "table" then
-        if depth > NESTING_MAX then
-            parts[size + 1] = "-ERR reached lua stack limit\r\n"
-            return size + 1
-        end
+        if depth > NESTING_MAX then return append(parts, size, "-ERR reached lua stack limit\r\n") end
         value = without_metatable(value)
         local encoded = encode_field(value, client_resp)
-        if encoded then
-            parts[size + 1] = encoded
-            return size + 1
-        end
+        if encoded then return append(parts, size, encoded) end
         if type(value.map) == "table" then
             return encode_map(parts, size, without_metatable(value.map), client_resp, script_resp, depth + 1)
         end
@@ -179,24 +185,25 @@ function encode_value(parts, size, value, client_resp, script_resp, depth)
         end
         return encode_array(parts, size, value, client_resp, script_resp, depth + 1)
     end
-    size = size + 1
-    if kind == "string" then
-        parts[size] = bulk(value)
-    elseif kind == "number" then
-        parts[size] = format(":%d\r\n", value)
+    if kind == "string" then return append(parts, size, bulk(value)) end
+    local part
+    if kind == "number" then
+        part = format(":%d\r\n", value)
     elseif kind == "boolean" and script_resp == 3 then
-        parts[size] = client_resp == 3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
+        part = client_resp == 3 and (value and "#t\r\n" or "#f\r\n") or (value and ":1\r\n" or ":0\r\n")
     elseif value == true then
-        parts[size] = ":1\r\n"
+        part = ":1\r\n"
     else
-        parts[size] = client_resp == 3 and "_\r\n" or "$-1\r\n"
+        part = client_resp == 3 and "_\r\n" or "$-1\r\n"
     end
-    return size
+    parts[size + 1], reply_bytes = part, reply_bytes + #part -- the table around it checks the limits
+    return size + 1
 end
 
 -- Return the encoded reply for a Lua value.
 function exports.encode(value, client_resp, script_resp)
     local parts = {}
+    reply_bytes, checked_bytes = 0, 0
     encode_value(parts, 0, value, client_resp, script_resp, 1)
     return concat(parts)
 end

@@ -1,18 +1,17 @@
 -- The sandbox: the environment that scripts see, and how they are run.
 --
--- A script can never hold a Python object: only strings, numbers and booleans pass to and from the host. Shared state
--- is read-only, because each library is an empty proxy table in front of the real one. Hooks are not called inside C
--- functions, so any that could run long is bounded or rewritten in Lua. A script that exceeds the memory limit is
--- stopped.
+-- A script sees only what is listed here. It can never hold a Python object: only strings, numbers and booleans pass to
+-- and from the host. Shared state is read-only, because each library is an empty proxy table in front of the real one.
+-- Hooks are not called inside C functions, so any that could recurse deeply or take more than linear time is guarded or
+-- rewritten in Lua. A script that exceeds the memory limit is stopped, and the host's copies of its strings count too.
 --
 -- This chunk runs once. Its arguments are the host's functions, the memory limit in KB, the other files of this folder,
 -- and the path of the C extension or nil.
 
 local host, memory_max_kb, modules, extension_path = ...
 
-local _G, assert, collectgarbage, error, gcinfo, getmetatable, ipairs, loadstring, next, newproxy, pairs, pcall,
-      rawequal =
-    _G, assert, collectgarbage, error, gcinfo, getmetatable, ipairs, loadstring, next, newproxy, pairs, pcall, rawequal
+local _G, assert, collectgarbage, error, gcinfo, getmetatable, ipairs, load, next, newproxy, pairs, pcall, rawequal =
+    _G, assert, collectgarbage, error, gcinfo, getmetatable, ipairs, load, next, newproxy, pairs, pcall, rawequal
 local rawget, rawset, select, setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall =
     rawget, rawset, select, setfenv, setmetatable, tonumber, tostring, type, unpack, xpcall
 local coroutine, math, string, table, getinfo, sethook =
@@ -25,13 +24,15 @@ local NO_MEMORY = "not enough memory"
 local READONLY = "Attempt to modify a readonly table"
 local HOOK_INSTRUCTIONS = 1000
 local POLL_THRESHOLD_KB = 20000 -- poll the host when hooks x heap KB exceeds this: a large heap slows instructions
-local UNCHECKED_HEAP_KB = 4096
+local UNMEASURED_KB = math.min(memory_max_kb, 8192)
 local LONG_STRING, LONG_TABLE, LONG_DOCUMENT = 1000000, 10000, 32768
-local BUILTIN_SORT_MAX = 2000
-local ERROR_TEXT_MAX, ERROR_SOURCE_MAX = 1000000, 1000
+local SHORT_LIST = 100 -- sorting it takes about as many steps as there are between two hooks
+local SHIFT_WORK_MAX = 1e8 -- a list's length times the heap's KB: filling a hole can rehash the whole table
+local BUILTIN_SORT_MAX, BUILTIN_SORT_STRING_MAX = 2000, 1000
+local ERROR_TEXT_MAX, ERROR_SOURCE_MAX, LOG_TEXT_MAX = 1000000, 1000, 65536
 local LEVELS_MAX = 5000 -- getinfo takes time proportional to the level
 local INT_MAX = 2147483647
-local SOURCE_MAX = 4194304 -- compiling takes up to 250 ms per megabyte
+local SOURCE_MAX, SOURCE_PIECE = 4194304, 4096
 local BUILTIN_REP_MAX = 4096
 local DIRECT_ARGUMENTS_MAX = 100
 
@@ -96,6 +97,107 @@ local function relocate(problem, level)
     return (gsub(problem, "^redis:%d+: ", prefix(level + 1), 1))
 end
 
+-- Interruption: the host is polled to see whether the script may continue
+
+local is_running = false
+local interruption -- the error that is stopping the script
+
+local on_stop = function() end
+
+local function interrupt() error(interruption, 0) end
+
+-- Raise an error on every line from now on, so that pcall cannot swallow it.
+local function stop(problem)
+    interruption = interruption or problem
+    on_stop()
+    sethook(interrupt, "l")
+    interrupt()
+end
+
+-- Stop unless `size` more bytes fit. This comes before Lua itself runs out of memory, because that error cannot unwind
+-- through Python's frames.
+local function check_memory(size)
+    if interruption then stop() end
+    local heap_max_kb = memory_max_kb - size / 1024
+    if gcinfo() <= heap_max_kb then return end
+    collectgarbage()
+    if gcinfo() > heap_max_kb then stop(NO_MEMORY) end
+end
+
+local host_interrupt, hooks_since_poll = host.interrupt, 0
+
+local function poll_host()
+    check_memory(0)
+    local reason = host_interrupt()
+    if reason then stop({err = reason}) end
+    hooks_since_poll = 0 -- only now, because a poll fails if the stack is full
+end
+
+-- Whatever catches errors calls this too. Otherwise a script could loop where the stack is too full for Lua to call a
+-- hook, and catch that error each time.
+local function count_hook()
+    if not is_running then return end
+    hooks_since_poll = hooks_since_poll + 1
+    if interruption or hooks_since_poll * gcinfo() > POLL_THRESHOLD_KB then poll_host() end
+end
+
+-- Wrap a function to poll the host before it processes a long string or table.
+local function with_polling(member)
+    return function(...)
+        local first = ...
+        local length_max = type(first) == "string" and LONG_STRING or type(first) == "table" and LONG_TABLE
+        if length_max and #first > length_max then poll_host() end
+        return member(...)
+    end
+end
+
+-- Wrap a callback, which may be a C function, so that hooks run while another C function calls it in a loop.
+local function with_hooks(callback)
+    if type(callback) ~= "function" then return callback end
+    return function(...) return (callback(...)) end
+end
+
+-- Calls to the host
+
+-- Return the total length of the strings, and whether all other values are numbers. The host copies each string, and a
+-- script can pass the same string many times.
+local function measure(...)
+    local values, size, are_scalars = {...}, 0, true
+    for at = 1, select("#", ...) do
+        local kind = type(values[at])
+        if kind == "string" then size = size + #values[at] elseif kind ~= "number" then are_scalars = false end
+    end
+    return size, are_scalars
+end
+
+local function check_result(...)
+    local first, second = ...
+    if first == nil and second == NO_MEMORY then stop(NO_MEMORY) end
+    return ...
+end
+
+-- Wrap a function of the host, which gets a copy of its arguments and may build as much again.
+local function with_memory_check(member)
+    return function(...)
+        if interruption or (2 * select("#", ...) + 1) * gcinfo() > UNMEASURED_KB then -- no string exceeds the heap
+            local size = measure(...)
+            if size > LONG_STRING then poll_host() end
+            check_memory(2 * size)
+        end
+        return check_result(member(...))
+    end
+end
+
+for name, member in pairs(host) do
+    if name ~= "call" then host[name] = with_memory_check(member) end
+end
+
+-- Stop unless the caller may get a reply of `size` bytes, and `copies` of that reply fit.
+local function check_reply(size, copies)
+    if not host.admit_reply(size) then stop("the reply exceeds client-output-buffer-limit") end
+    check_memory(copies * size)
+end
+
 -- The base library
 
 local base = setmetatable({
@@ -138,6 +240,7 @@ end
 -- As in Redis, pcall returns the message of an error table.
 local function unwrap_error(ok, first, ...)
     if ok then return ok, first, ... end
+    count_hook()
     first = relocate(first, 2)
     return ok, find_message(first) or first, ...
 end
@@ -149,6 +252,7 @@ function base.pcall(...) return unwrap_error(pcall(...)) end
 local function apply_handler(handler, ok, ...)
     if ok then return ok, ... end
     local done, value = pcall(handler, ...)
+    count_hook()
     if done then return false, value end
     return false, "error in error handling"
 end
@@ -168,6 +272,18 @@ end
 
 local check_varargs = modules.varargs(string)
 
+-- Compile in pieces, between which the host can interrupt. A long chain of `elseif` takes quadratic time, for example.
+local function compile(text, name)
+    local read = 0
+    return load(function()
+        if read > 0 and read < #text then
+            if is_running then poll_host() elseif host_interrupt() then error("compiling takes too long", 0) end
+        end
+        read = read + SOURCE_PIECE
+        return sub(text, read - SOURCE_PIECE + 1, read)
+    end, name)
+end
+
 -- Accept source only. Lua does not verify bytecode, so bytecode could escape the sandbox.
 function base.loadstring(text, name)
     if type(text) == "number" then text = tostring(text) end
@@ -175,7 +291,8 @@ function base.loadstring(text, name)
     if byte(text) == 27 then return nil, "bytecode is not supported" end
     if #text > SOURCE_MAX then return nil, "source of more than " .. SOURCE_MAX .. " bytes" end
     name = match(name or text, "^%Z*") -- Lua 5.1 anchors only the caller's string, and reads it up to the first NUL
-    local chunk, problem = loadstring(text, name)
+    local chunk, problem = compile(text, name)
+    count_hook()
     problem = problem or check_varargs(chunk, text)
     if problem then return nil, problem end
     return setfenv(chunk, globals)
@@ -192,59 +309,6 @@ function base.load(reader, name)
     return base.loadstring(concat(parts), name or "=(load)")
 end
 
--- Interruption: the host is polled to see whether the script may continue
-
-local is_running = false
-local interruption -- the error that is stopping the script
-
-local on_stop = function() end
-
-local function interrupt() error(interruption, 0) end
-
-local function is_full()
-    if gcinfo() <= memory_max_kb then return false end
-    collectgarbage()
-    return gcinfo() > memory_max_kb
-end
-
--- Raise an error on every line from now on, so that pcall cannot swallow it.
-local function stop(problem)
-    interruption = interruption or problem
-    on_stop()
-    sethook(interrupt, "l")
-    interrupt()
-end
-
--- Stop before Lua itself runs out of memory: that error cannot unwind through Python's frames.
-local function check_memory()
-    if is_full() then stop(NO_MEMORY) end
-end
-
-local host_interrupt, hooks_since_poll = host.interrupt, 0
-
-local function poll_host()
-    hooks_since_poll = 0
-    if interruption then stop() end
-    check_memory()
-    local reason = host_interrupt()
-    if reason then stop({err = reason}) end
-end
-
-local function count_hook()
-    if not is_running then return end
-    hooks_since_poll = hooks_since_poll + 1
-    if hooks_since_poll * gcinfo() > POLL_THRESHOLD_KB then poll_host() end
-end
-
-local calls = {} -- redis.call and redis.pcall, which must behave like the C functions they are in Redis
-
--- Each coroutine needs its own hook. Passing `type` reproduces Lua's error for a C function.
-local function new_coroutine(body)
-    local created = coroutine.create(calls[body] and type or body)
-    sethook(created, count_hook, "", HOOK_INSTRUCTIONS)
-    return created
-end
-
 -- Scripts may not stop or tune the collector, which would affect later scripts.
 function base.collectgarbage(option, argument)
     if option == "count" then return collectgarbage("count") end
@@ -253,52 +317,26 @@ function base.collectgarbage(option, argument)
     return collectgarbage(option, argument)
 end
 
--- Wrap a function to poll the host before it processes a long string or table.
-local function with_polling(member)
-    return function(...)
-        local first = ...
-        local length_max = type(first) == "string" and LONG_STRING or type(first) == "table" and LONG_TABLE
-        if length_max and #first > length_max then poll_host() end
-        return member(...)
-    end
-end
+-- Coroutines
 
--- Check memory before calling the host. It copies each string, and a script can pass the same string many times.
-local function check_call(...)
-    if interruption then stop() end
-    if gcinfo() <= UNCHECKED_HEAP_KB then return end
-    check_memory()
-    local values, size = {...}, 0
-    for at = 1, select("#", ...) do
-        if type(values[at]) == "string" then size = size + #values[at] end
-    end
-    if size > memory_max_kb * 1024 then stop(NO_MEMORY) end
-end
+local calls = {} -- redis.call and redis.pcall, which must behave like the C functions they are in Redis
 
-local function check_result(...)
-    local first, second = ...
-    if first == nil and second == NO_MEMORY then stop(NO_MEMORY) end
-    return ...
-end
+-- Passing `type` reproduces Lua's error for a C function.
+local function new_coroutine(body) return coroutine.create(calls[body] and type or body) end
 
-for name, member in pairs(host) do
-    if name ~= "call" and name ~= "interrupt" then
-        member = with_polling(member)
-        host[name] = function(...)
-            check_call(...)
-            return check_result(member(...))
-        end
-    end
-end
-
--- Clear a dead coroutine's hook, which Lua would otherwise keep forever.
+-- Lua would keep the hook of an abandoned coroutine forever.
 local function release_hook(thread, ...)
-    if coroutine.status(thread) == "dead" then sethook(thread) end
+    sethook(thread)
+    if interruption then stop() end
     return ...
 end
 
+-- A coroutine has its own hook, which a short one never reaches. Polling first also ensures that there is memory for the
+-- arguments: Lua exits the process if it cannot grow the stack of a coroutine that is not running yet.
 local function resume(thread, ...)
-    if type(thread) ~= "thread" then return coroutine.resume(thread, ...) end
+    count_hook()
+    if type(thread) ~= "thread" or coroutine.status(thread) ~= "suspended" then return coroutine.resume(thread) end
+    sethook(thread, count_hook, "", HOOK_INSTRUCTIONS)
     return release_hook(thread, coroutine.resume(thread, ...))
 end
 
@@ -316,56 +354,108 @@ base.coroutine = protect({
     end,
 })
 
--- string, table and math, with long-running C functions replaced
+-- string, table and math
 
-local rep, insert, sort = string.rep, table.insert, table.sort
+-- Return a new library with these members of a built-in one, which need no guard.
+local function allow(library, names)
+    local allowed = {}
+    for name in string.gmatch(names, "%S+") do allowed[name] = library[name] end
+    return allowed
+end
 
-function string.rep(text, count)
+local strings = allow(string, "byte char dump format len sub")
+local tables = allow(table, "getn maxn setn")
+local maths = allow(math, "abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10 max min "
+    .. "mod modf pi pow rad sin sinh sqrt tan tanh")
+
+for name, member in pairs(modules.patterns(string, raise, with_hooks, poll_host)) do strings[name] = member end
+strings.gfind = strings.gmatch
+for _, name in ipairs({"lower", "reverse", "upper"}) do strings[name] = with_polling(string[name]) end
+for name, member in pairs(modules.random(host.seed(), raise)) do maths[name] = member end
+tables.concat = with_polling(concat)
+
+local rep, foreach, foreachi, insert, remove, sort =
+    string.rep, table.foreach, table.foreachi, table.insert, table.remove, table.sort
+
+function strings.rep(text, count)
     if type(text) == "number" then text = tostring(text) end
     local times = tonumber(count)
     if type(text) ~= "string" or not times then return rep(text, count) end
+    if text == "" or not (times >= 1) then return "" end -- Lua's version would truncate the count to 32 bits
     local size = #text * times
     if size > memory_max_kb * 1024 then error(NO_MEMORY, 0) end
-    if not (size > BUILTIN_REP_MAX) then return rep(text, times) end
+    if size <= BUILTIN_REP_MAX or times < 2 then return rep(text, times) end
     -- Lua's version copies one character at a time, which can take seconds.
-    local half = string.rep(text, floor(times / 2))
+    local half = strings.rep(text, floor(times / 2))
     return floor(times) % 2 == 0 and half .. half or half .. half .. text
 end
 
-function table.insert(list, ...)
-    check_writable(list)
-    local position, value = ...
-    position = select("#", ...) == 2 and type(list) == "table" and tonumber(position)
-    if position and not (position >= 1 and position <= INT_MAX) then
-        -- Lua's version would also shift every absent index down to the position.
-        for at = #list, position, -1 do list[at + 1] = list[at] end
-        list[position] = value
-        return
+function tables.foreach(list, callback) return foreach(list, with_hooks(callback)) end
+
+function tables.foreachi(list, callback) return foreachi(list, with_hooks(callback)) end
+
+-- Move the items from `first` to `last` one place against the direction `step`. This is in Lua because of the holes: a
+-- table with 30 items can have a length of a billion.
+local function shift(list, first, last, step)
+    if getmetatable(list) == nil then
+        for at = first, last, step do list[at - step] = list[at] end
+    else
+        for at = first, last, step do rawset(list, at - step, rawget(list, at)) end
     end
-    return insert(list, ...)
 end
 
--- Sort large lists with a Lua comparator, so that hooks run. Some inputs take quadratic time.
-function table.sort(list, comes_before)
+-- Convert a position as Lua's C functions do, but without wrapping around. Return nil if it is not a number.
+local function to_position(value)
+    value = tonumber(value)
+    return value and (value >= 0 and floor(value) or -floor(-value))
+end
+
+function tables.insert(list, ...)
     check_writable(list)
-    if type(list) == "table" and #list > BUILTIN_SORT_MAX then
-        local given = comes_before
-        if given == nil then
-            comes_before = function(one, other) return one < other end
-        elseif type(given) == "function" and getinfo(given, "S").what == "C" then
-            comes_before = function(one, other) return (given(one, other)) end
+    local position, value = ...
+    position = select("#", ...) == 2 and type(list) == "table" and to_position(position)
+    local is_quick = not position or position <= INT_MAX and (#list - position) * gcinfo() <= SHIFT_WORK_MAX
+    if is_quick then return insert(list, ...) end
+    shift(list, #list, position, -1)
+    rawset(list, position, value)
+end
+
+function tables.remove(list, position)
+    local first = position and type(list) == "table" and #list * gcinfo() > SHIFT_WORK_MAX and to_position(position)
+    if not first then return remove(list, position) end
+    if not (first >= 1 and first <= #list) then return end
+    local value = rawget(list, first)
+    shift(list, first + 1, #list + 1, 1)
+    return value
+end
+
+local function is_quick_to_sort(list)
+    if #list > BUILTIN_SORT_MAX or getmetatable(list) ~= nil then return false end
+    local kind = type(list[1])
+    if kind ~= "string" then return kind == "number" end -- then the sort fails at the first value of another type
+    for at = 1, #list do
+        if type(list[at]) ~= "string" or #list[at] > BUILTIN_SORT_STRING_MAX then return false end
+    end
+    return true
+end
+
+local function is_less(one, other) return one < other end
+
+-- Sort large lists with a Lua comparator, so that hooks run. Some inputs take quadratic time.
+function tables.sort(list, comes_before)
+    check_writable(list)
+    if type(list) == "table" and #list > SHORT_LIST then
+        if comes_before == nil then
+            comes_before = not is_quick_to_sort(list) and is_less or nil
+        elseif type(comes_before) == "function" and getinfo(comes_before, "S").what == "C" then
+            comes_before = with_hooks(comes_before)
         end
     end
     return sort(list, comes_before)
 end
 
-table.concat = with_polling(table.concat)
-local replies = modules.replies(string, host)
-for _, name in ipairs({"lower", "reverse", "upper"}) do string[name] = with_polling(string[name]) end
-for name, member in pairs(modules.patterns(string, raise)) do string[name] = member end
-for _, name in ipairs({"find", "gsub", "match"}) do string[name] = with_polling(string[name]) end
-for name, member in pairs(modules.random(host.seed(), raise)) do math[name] = member end
-base.string, base.table, base.math, base.os = protect(string), protect(table), protect(math), protect({clock = os.clock})
+base.string, base.table, base.math, base.os = protect(strings), protect(tables), protect(maths), protect(allow(os, "clock"))
+getmetatable("").__index = strings
 
 local string_metatable = protect({__index = base.string})
 
@@ -380,32 +470,38 @@ local null = newproxy(false)
 -- The C extension replaces these with fast paths, which return nil for input that they leave to Lua.
 local function decline() end
 local codecs = {encode_json = decline, decode_json = decline, pack = decline, unpack = decline}
-local json = modules.json(string, null, raise, codecs, protect, debug.getmetatable)
+local json = modules.json(strings, null, raise, codecs, protect, debug.getmetatable)
 base.cjson = protect(json.library)
-base.cmsgpack = protect(modules.msgpack(string, host, raise, codecs))
+base.cmsgpack = protect(modules.msgpack(strings, host, raise, codecs))
 base.struct = protect(modules.struct(host, raise))
 local bit = modules.bit(host, raise)
 base.bit = protect(bit)
 
 -- redis.*
 
+local replies = modules.replies(string, host, check_reply)
 local script_resp = 2
 
 local function failure(text) return {err = "ERR " .. text} end
 
 local function fail(text) error(failure(text), 0) end
 
--- Encode the arguments as a RESP array. Return nil and a message if they are not a valid command.
+-- Return an error message unless the arguments are a valid command.
+local function check_command(...)
+    if select("#", ...) == 0 then return "Please specify at least one argument for this redis lib call" end
+    local size, are_scalars = measure(...)
+    if not are_scalars then return "Lua redis lib command arguments must be strings or integers" end
+    check_memory(size)
+end
+
+-- Encode a valid command as a RESP array.
 local function pack(...)
-    local parts, count = {...}, select("#", ...)
-    if count == 0 then return nil, "Please specify at least one argument for this redis lib call" end
-    for at = 1, count do
-        local value = parts[at]
+    local parts = {...}
+    for at, value in ipairs(parts) do
         if type(value) == "number" then value = host.format_number(value) end
-        if type(value) ~= "string" then return nil, "Lua redis lib command arguments must be strings or integers" end
         parts[at] = "$" .. #value .. "\r\n" .. value .. "\r\n"
     end
-    return "*" .. count .. "\r\n" .. concat(parts)
+    return "*" .. #parts .. "\r\n" .. concat(parts)
 end
 
 local host_call, host_call_packed, decode = host.call, host.call_packed, replies.decode
@@ -413,12 +509,10 @@ local host_call, host_call_packed, decode = host.call, host.call_packed, replies
 -- Run a command. Return the result and its kind (see CallResult in engine.py): nil for a value, 1 for an encoded reply,
 -- 2 for an error, and higher if the script must stop.
 local function run_command(...)
-    check_call(...)
-    local count = select("#", ...)
-    if count <= DIRECT_ARGUMENTS_MAX and count > 0 then return host_call(...) end
-    local request, problem = pack(...)
-    if not request then return "ERR " .. problem, 2 end
-    return host_call_packed(request)
+    local problem = check_command(...)
+    if problem then return "ERR " .. problem, 2 end
+    if select("#", ...) <= DIRECT_ARGUMENTS_MAX then return host_call(...) end
+    return host_call_packed(pack(...))
 end
 
 local function abort(kind)
@@ -490,9 +584,9 @@ local redis = {
         end
     end,
     acl_check_cmd = function(...)
-        local request, problem = pack(...)
-        if not request then fail(problem) end
-        local allowed = host.acl_check_cmd(request)
+        local problem = check_command(...)
+        if problem then fail(problem) end
+        local allowed = host.acl_check_cmd(pack(...))
         if allowed == nil then fail("Invalid command passed to redis.acl_check_cmd()") end
         return allowed
     end,
@@ -509,12 +603,12 @@ local redis_loading = {
         if count < 2 then fail("redis.log() requires two arguments or more.") end
         if not level then fail("First argument must be a number (log level).") end
         if not (level >= 0 and level <= 3) then fail("Invalid debug level.") end
-        local parts = {}
+        check_memory((measure(...)))
+        local values, parts = {...}, {}
         for at = 2, count do
-            local part = (select(at, ...))
-            if type(part) == "string" or type(part) == "number" then parts[#parts + 1] = tostring(part) end
+            if type(values[at]) == "string" or type(values[at]) == "number" then parts[#parts + 1] = values[at] end
         end
-        host.log(level, concat(parts, " "))
+        host.log(level, sub(concat(parts, " "), 1, LOG_TEXT_MAX))
     end,
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REDIS_VERSION = host.version(), REDIS_VERSION_NUM = host.version_number(),
@@ -534,7 +628,6 @@ local register -- the host's callback while a library loads
 
 redis_loading.register_function = modules.register(function(name, callback, description, flags)
     if not register then fail("redis.register_function can only be called on FUNCTION LOAD command") end
-    check_memory()
     local problem = register(name, callback, number_of(callback), description, flags)
     if problem then error({err = problem}, 0) end
 end, fail)
@@ -566,6 +659,7 @@ local function run()
     is_running = true
     local value = callable(keys, arguments)
     local kind = type(value)
+    if kind == "string" and #value > replies.UNCHECKED_BYTES then check_reply(#value, 1) end
     if kind == "string" or kind == "number" then return value end
     if kind == "table" and type(rawget(value, "err")) == "string" then return value, RETURNED_ERROR end
     return replies.encode(value, client_resp, script_resp), true
@@ -608,16 +702,15 @@ end
 -- Run a library, and return nil or an error message. For each function, to_register is called with its name, callback,
 -- number, description (or false) and flags.
 function exports.load(library, to_register)
-    callable, register, globals_metatable.__index = library, to_register, base_loading
-    local text, is_failure = run_protected(function()
+    local function run_library()
         is_running = true
         library()
-    end)
+    end
+    callable, register, globals_metatable.__index = library, with_memory_check(to_register), base_loading
+    local ok, text, is_failure = pcall(run_protected, run_library) -- building the error message needs memory too
     register, globals_metatable.__index = nil, base
-    if is_failure ~= nil then return text end
+    if not ok or is_failure ~= nil then return text end
 end
-
-function exports.set_memory_max_kb(size) memory_max_kb = size end
 
 -- Install the C extension's fast paths (node/native/src/lua/lua.c).
 local open = extension_path and package.loadlib(extension_path, "pyredis_lua_open")

@@ -1,7 +1,7 @@
 -- The struct library, as in Redis (struct 0.2). This checks arguments and raises errors; packing.py does the work.
 
 local host, raise = ...
-local select, type, unpack, sub = select, type, unpack, string.sub
+local min, select, type, unpack, sub = math.min, select, type, unpack, string.sub
 
 local LONG_BYTES, WINDOW_BYTES = 4096, 128
 local ALIGNMENT_MAX = 32
@@ -12,8 +12,9 @@ local function result(first, ...)
 end
 
 local function check(name, ...)
+    local values = {...}
     for at = 1, select("#", ...) do
-        local kind = type((select(at, ...)))
+        local kind = type(values[at])
         if kind ~= "string" and kind ~= "number" then
             raise("bad argument #" .. at .. " to '" .. name .. "' (string expected, got " .. kind .. ")")
         end
@@ -46,7 +47,7 @@ return {
         if is_long and type(start) == "number" and start >= 1 and start <= #data then
             return result(unpack_long(format, data, start))
         end
-        return result(host.struct_unpack(...))
+        return result(host.struct_unpack(unpack({...}, 1, min(select("#", ...), 3))))
     end,
     size = function(...)
         check("size", ...)

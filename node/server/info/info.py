@@ -5,12 +5,13 @@ Section and field names follow Redis. Fields of features that this server lacks 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable
 from functools import partial
 
 from ...cluster.bus_report import health_fields, peer_fields
 from ...execution.histogram import percentiles_us
+from ...host.logging import escape
+from ...protocol.quoting import field_name
 from ..base import Server
 from ..data_node import DataNode
 from ..dataless import SentinelServer
@@ -23,16 +24,14 @@ Fields = dict[str, object]
 _NOT_BY_DEFAULT = frozenset({"commandstats", "latencystats", "keysizes"})
 """Redis includes keysizes. Here it is computed on demand, which would slow down every plain INFO."""
 _ALIASES = {"module_list": "modules"}
-_UNSAFE = re.compile("[#:]|[^ -~]")
-"""A script chooses its error codes. They must not make INFO undecodable, or look like a line break to any parser."""
 
 
 def format_sections(sections: dict[str, Fields]) -> str:
-    """Render sections in INFO's text format. A list gives one line for each element."""
+    """Render sections in INFO's text format. A list gives one line for each element, and no value gives more."""
     parts = []
     for section, fields in sections.items():
         lists = ((name, value if type(value) is list else [value]) for name, value in fields.items())
-        lines = [f"{name}:{value}\r\n" for name, values in lists for value in values]
+        lines = [escape(f"{name}:{value}") + "\r\n" for name, values in lists for value in values]
         parts.append(f"# {section.upper() if section in ('cpu', 'tls') else section.capitalize()}\r\n" + "".join(lines))
     return "\r\n".join(parts)
 
@@ -89,7 +88,7 @@ def _commandstats(server: DataNode) -> Fields:
                     f",slowlog_count={slow.count},slowlog_time_ms_sum={slow.sum_us / 1000:.2f},"
                     f"slowlog_time_ms_max={slow.max_us / 1000:.2f}"
                 )
-            fields[f"cmdstat_{_UNSAFE.sub('_', command.name)}"] = text
+            fields[f"cmdstat_{field_name(command.name)}"] = text
     return fields
 
 
@@ -102,13 +101,13 @@ def _latencystats(server: DataNode) -> Fields:
             continue
         latencies_us = percentiles_us(command.latency_histogram, config.latency_tracking_info_percentiles)
         texts = [f"{name}={time_us:.3f}" for name, time_us in zip(labels, latencies_us, strict=True)]
-        fields[f"latency_percentiles_usec_{_UNSAFE.sub('_', command.name)}"] = ",".join(texts)
+        fields[f"latency_percentiles_usec_{field_name(command.name)}"] = ",".join(texts)
     return fields
 
 
 def _errorstats(server: DataNode) -> Fields:
     errors = server.dispatcher.errors
-    return {f"errorstat_{_UNSAFE.sub('_', code)}": f"count={errors[code]}" for code in sorted(errors)}
+    return {f"errorstat_{code}": f"count={errors[code]}" for code in sorted(errors)}
 
 
 def _keyspace(server: DataNode) -> Fields:

@@ -123,6 +123,7 @@ def _script_fields(server: DataNode) -> Fields:
         "number_of_cached_scripts": len(scripting.scripts),
         "number_of_functions": len(scripting.functions),
         "number_of_libraries": len(scripting.functions.libraries),
+        "number_of_disabled_libraries": len(scripting.functions.disabled),
         "used_memory_vm_functions": function_vm,
         "used_memory_vm_total": eval_vm + function_vm,
         "used_memory_vm_total_human": human_bytes(eval_vm + function_vm),

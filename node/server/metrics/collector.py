@@ -16,6 +16,7 @@ from ...execution.command import Command
 from ...execution.histogram import cumulative_us, percentiles_us
 from ...findings.kinds import Kind
 from ...findings.members import count_survivable_failures
+from ...host.logging import escape
 from ..base import Server
 from ..data_node import DataNode
 from ..info.info import Fields, section_fields
@@ -61,7 +62,7 @@ def _family(name: str, description: str, samples: Samples) -> Metric:
     is_counter = name.endswith("_total")
     family = Metric(full_name.removesuffix("_total"), description, "counter" if is_counter else "gauge")
     for labels, value in samples:
-        family.add_sample(full_name, dict(labels), value)
+        family.add_sample(full_name, {label: escape(text) for label, text in labels.items()}, value)
     return family
 
 

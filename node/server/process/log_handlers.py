@@ -10,7 +10,7 @@ from typing import TextIO
 
 from ...config.config import Config
 from ...host.files import TrackedPath
-from ...host.logging import SENTINEL, VERBOSE, formatter, set_role
+from ...host.logging import SENTINEL, VERBOSE, TextFormatter, formatter, set_role
 from ...host.platform import SYSLOG_SOCKET
 
 NOTHING = logging.CRITICAL + 10
@@ -73,4 +73,5 @@ class _SysLog(SysLogHandler):
 def _syslog(ident: str, facility: str) -> SysLogHandler:
     handler = _SysLog(SYSLOG_SOCKET, SysLogHandler.facility_names[facility])
     handler.ident = f"{ident}[{os.getpid()}]: "
+    handler.setFormatter(TextFormatter())
     return handler

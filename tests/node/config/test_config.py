@@ -120,7 +120,7 @@ def test_unknown_directive_is_rejected_by_name_and_line(tmp_path: Path) -> None:
         load(tmp_path, "port 7000\nno-such-thing 1\n")
     assert str(caught.value) == (
         f"\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\nReading the configuration file, at line 2\n"
-        ">>> 'no-such-thing 1'\nBad directive or wrong number of arguments\n"
+        ">>> 'no-such-thing (redacted)'\nBad directive or wrong number of arguments\n"
     )
 
 

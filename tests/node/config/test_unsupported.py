@@ -104,6 +104,12 @@ def test_newer_name_is_an_alias_that_patterns_do_not_match(tmp_path: Path, alias
     assert alias not in config.get("*")
 
 
+@pytest.mark.parametrize("line", ["requirepas hunter2", "requirepass\thunter2 x"])
+def test_error_in_a_mistyped_line_hides_the_password(tmp_path: Path, line: str) -> None:
+    with pytest.raises(ConfigFileError, match=r"'requirepass? \(redacted\)'"):
+        load(tmp_path, line)
+
+
 def test_error_in_a_primaryauth_line_hides_the_password(tmp_path: Path) -> None:
     with pytest.raises(ConfigFileError, match=r"'primaryauth \(redacted\)'"):
         load(tmp_path, "primaryauth two words\n")

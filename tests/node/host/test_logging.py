@@ -7,10 +7,12 @@ import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.host.logging import PRIMARY, REPLICA, VERBOSE, set_role, user_data
+from pyredis_cluster.node.protocol.errors import as_text
 from pyredis_cluster.node.server.process.log_handlers import configure_logging
 
 log = logging.getLogger("pyredis")
@@ -87,6 +89,23 @@ def test_user_data_is_hidden_on_request(capsys: pytest.CaptureFixture[str]) -> N
     assert re.findall(r"key (.*)", capsys.readouterr().out) == ["card:7", "*redacted*"]
 
 
+def test_no_text_can_forge_a_line_or_control_a_terminal(node: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    configure_logging(Config())
+    text = bytes(range(256)) + "é\x85\x9b\u2028\u202e\n1:M forged".encode()
+    node.ask("EVAL", "redis.log(redis.LOG_WARNING, ARGV[1])", 0, text)
+    log.error("failed: %s", as_text(text), exc_info=ValueError(as_text(text)))
+    lines = capsys.readouterr().out.splitlines()
+    assert all(map(str.isprintable, lines))
+    assert [line.endswith(r"é\x85\x9b\u2028\u202e\n1:M forged") for line in lines if line[0] != " "] == [True, True]
+
+
+def test_error_for_a_renamed_auth_is_logged_without_the_password(node: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    configure_logging(Config())
+    node.server.table.rename(b"auth", b"login")
+    log.warning("Unable to AUTH to MASTER: -%s", node.error("AUTH", "hunter2"))
+    assert capsys.readouterr().out.endswith("ERR unknown command 'AUTH'\n")
+
+
 def test_hiding_user_data_keeps_tracebacks_but_not_their_messages(capsys: pytest.CaptureFixture[str]) -> None:
     configure_logging(Config(hide_user_data_from_log="yes"))
     key = "card:7"
@@ -94,5 +113,5 @@ def test_hiding_user_data_keeps_tracebacks_but_not_their_messages(capsys: pytest
         raise KeyError(key)
     log.error("failed", exc_info=ExceptionGroup(key, [caught.value]))
     text = capsys.readouterr().out
-    assert "    raise KeyError(key)\nKeyError: *redacted*" in text
+    assert "    raise KeyError(key)\n    KeyError: *redacted*" in text
     assert key not in text

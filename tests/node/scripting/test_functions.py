@@ -113,9 +113,10 @@ def test_function_stats_counts_libraries_and_functions(node: Any) -> None:
 
 @pytest.mark.parametrize("policy", ["APPEND", "REPLACE", "FLUSH"])
 @pytest.mark.parametrize(("second", "duplicate"), [(("b", "F"), "Function F"), (("a", "g"), "Library 'a'")])
-def test_restore_rejects_duplicate_names_in_its_payload(
+def test_restore_rejects_duplicate_names_in_an_applications_payload(
     node: Any, policy: str, second: tuple[str, str], duplicate: str
 ) -> None:
+    node.ask("ACL", "SETUSER", "default", "-@admin", "-@dangerous")
     node.ask("FUNCTION", "LOAD", library("old", "old"))
     before = node.ask("FUNCTION", "DUMP")
     codes = library("a", "f"), library(*second)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import socket
+import tracemalloc
 from typing import Any
 
 import pytest
 from pyredis_cluster.node.networking.reactor import Reactor
+from pyredis_cluster.node.scripting import running
 
 pytestmark = pytest.mark.exhaustive
 
@@ -44,6 +47,8 @@ def killing_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
         "return setmetatable({}, {__index = function() while true do end end}).x",
         "return ('x'):gsub('x', function() while true do end end)",
         "table.sort({3, 2, 1}, function() while true do end end)",
+        "local function f(n) for _ = 1, n > 0 and 3 or 0 do coroutine.wrap(f)(n - 1) end end f(40)",
+        "loadstring('if a then ' .. ('elseif a then '):rep(29e4) .. 'end')",
     ],
 )
 def test_every_script_can_be_killed(killing_node: Any, script: str) -> None:
@@ -67,6 +72,7 @@ def test_every_script_can_be_killed(killing_node: Any, script: str) -> None:
         ("local s = ('x'):rep(2e7)", "while true do struct.unpack('c1', s) end"),
         ("", "table.insert({}, '-2000000000', 1)"),
         ("", "table.insert({}, -1e300, 1)"),
+        ("redis.call('setbit', 'k', 1e7, 1)", "string.gsub(('bitcountk'):rep(1e6), '(bitcount)(k)', redis.call)"),
         ("local s = ('a'):rep(2e6)", "while true do s:find(s:sub(1e6) .. 'b', 1, true) end"),
         ("local s = ('a'):rep(2e6)", "while true do s:find(s:sub(1.9e6) .. 'b') end"),
         ("local s = ('a'):rep(2e6)", "while true do s:gsub(s:sub(1.99e6) .. 'b', '') end"),
@@ -103,6 +109,60 @@ def test_kill_in_nested_c_calls_does_not_affect_the_next_script(killing_node: An
     """
     assert killing_node.error("EVAL", f"{script} descend({depth})", 0)
     assert killing_node.ask("EVAL", "local n = 0\nfor i = 1, 10 do\nn = n + i\nend\nreturn n", 0) == 55
+
+
+@pytest.mark.parametrize("catch", ["pcall(spin)", "xpcall(spin, spin)", "coroutine.resume(coroutine.create(spin))"])
+@pytest.mark.parametrize("depth", range(190, 200))
+def test_script_that_catches_the_overflow_of_a_hook_can_be_killed(killing_node: Any, depth: int, catch: str) -> None:
+    script = f"""
+    local function spin() while true do end end
+    local function descend(levels)
+        while levels == 0 do {catch} end
+        return ('x'):gsub('x', function() descend(levels - 1) end)
+    end
+    descend({depth})
+    """
+    assert killing_node.error("EVAL", script, 0)
+
+
+def test_compiling_is_limited_in_time(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(running, "COMPILE_TIMEOUT_NS", 1_000_000)
+    source = f"if a then {'elseif a then ' * 290_000} end"  # This takes quadratic time.
+    assert node.error("SCRIPT", "LOAD", source).endswith("compiling takes too long")
+    assert node.error("FUNCTION", "LOAD", f"#!lua name=lib\n{source}").endswith("compiling takes too long")
+    assert node.ask("EVAL", "return 'next'", 0) == b"next"
+
+
+@pytest.mark.parametrize("delay", range(0, 1000, 100))
+def test_resuming_a_coroutine_without_memory_is_an_error(make_node: Any, delay: int) -> None:
+    """The script must use up the reserve between two hooks. The delay shifts them."""
+    script = f"""
+    local thread, s, kept = coroutine.create(function() end), ('x'):rep(2^15), {{}}
+    local function resume(...)
+        local function grow_stack(levels, ...) if levels > 0 then grow_stack(levels - 1, ...) end end
+        grow_stack(5, ...)
+        for _ = 1, {delay} do end
+        local parts = {{s}}
+        for at = 2, 10 do parts[at] = parts[at - 1] .. parts[at - 1] end
+        local function keep(part) kept[#kept + 1] = part .. #kept end
+        pcall(keep, parts[10])
+        for at = 10, 1, -1 do pcall(keep, parts[at]) end
+        pcall(keep, s)
+        return coroutine.resume(thread, ...)
+    end
+    return resume(unpack({{}}, 1, 7000))
+    """
+    assert "not enough memory" in make_node(lua_memory_max="2mb").error("EVAL", script, 0)
+
+
+def test_abandoned_coroutines_leave_nothing_behind(node: Any) -> None:
+    node.ask("EVAL", "return 1", 0)
+    engine = node.server.scripting.evals.engine
+    before_bytes = engine.collect_garbage()
+    node.ask(
+        "EVAL", "local t = {} for i = 1, 5e4 do t[i] = coroutine.wrap(function() coroutine.yield() end) t[i]() end", 0
+    )
+    assert engine.collect_garbage() < before_bytes + 100_000
 
 
 @pytest.mark.parametrize(
@@ -151,6 +211,43 @@ def test_repeated_string_argument_counts_each_time(node: Any, call: str) -> None
     assert node.error("EVAL", f"local text = ('x'):rep(1e7) return {call.format(texts)}", 0).startswith(
         "ERR not enough memory"
     )
+
+
+REPEATED = "local t, s = {}, ('x'):rep(1e5) for i = 1, 1000 do t[i] = s end"
+SHARED = "local t = {('x'):rep(1000)} for _ = 1, 60 do t = {t, t} end"
+
+
+@pytest.mark.parametrize("value", [REPEATED, SHARED])
+@pytest.mark.parametrize("use", ["t", "{map = {t}}", "cmsgpack.pack(t)", "struct.size('b', unpack(t))"])
+def test_python_gets_no_more_than_the_memory_limit(make_node: Any, value: str, use: str) -> None:
+    node = make_node(lua_memory_max=str(LIMIT_BYTES))
+    tracemalloc.start()
+    try:
+        node.ask("EVAL", f"{value} return {use}", 0)
+        assert tracemalloc.get_traced_memory()[1] < LIMIT_BYTES
+    finally:
+        tracemalloc.stop()
+
+
+def test_registered_functions_count_toward_the_limit(make_node: Any) -> None:
+    node = make_node(lua_memory_max=str(LIMIT_BYTES))
+    register = "redis.register_function{function_name = 'f' .. i, callback = function() end, description = s}"
+    code = f"#!lua name=lib\nlocal s = ('x'):rep(1e6) for i = 1, 20 do {register} end"
+    assert "not enough memory" in node.error("FUNCTION", "LOAD", code)
+
+
+@pytest.mark.parametrize("script", [f"{REPEATED} return t", f"{SHARED} return t", "return ('x'):rep(3e7)"])
+def test_reply_stops_at_the_output_limit(node: Any, script: str) -> None:
+    node.ask("CONFIG", "SET", "client-output-buffer-limit", "normal 2mb 0 0")
+    ours, theirs = socket.socketpair()
+    with theirs:
+        node.server.accept(connection := node.server.build_connection(ours), b"127.0.0.1:9")
+        assert len(node.ask("EVAL", "return {('x'):rep(1e6)}", 0, client=connection.client)[0]) == 1_000_000
+        for words in (["MULTI"], ["EVAL", script, 0], ["SET", "k", "v"]):
+            node.ask(*words, client=connection.client)
+        assert len(node.run(b"EXEC", client=connection.client)) < 1000
+        assert node.ask("GET", "k") == b"v"
+        assert connection.client.close_reason == "output buffer limit"
 
 
 def test_next_script_runs_after_one_fills_the_memory(make_node: Any) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 
 import hiredis
 import pytest
+from lupa.lua51 import LuaRuntime
 from pyredis_cluster.node.scripting.running import ScriptRunner
 
 ESCAPES = (Path(__file__).parent / "escapes.lua").read_text().splitlines()
@@ -87,6 +88,23 @@ def test_a_result_with_a_metatable_runs_nothing_after_the_script(node: Any) -> N
     assert node.ask("EVAL", f"return setmetatable({{1, 2}}, {late})", 0) == [1, 2]
     assert node.ask("EVAL", f"return {{verbatim_string = setmetatable({{}}, {late})}}", 0) == []
     assert node.ask("EXISTS", "late") == 0
+
+
+@pytest.mark.parametrize("list_", ["{}", "setmetatable({}, {__index = error, __newindex = error})"])
+def test_shifting_a_long_list_matches_lua(node: Any, list_: str) -> None:
+    """In a large heap, the sandbox moves the items itself."""
+    script = f"""
+    local seen, ballast = {{}}, ('x'):rep(2e7)
+    for _, position in ipairs({{-3, -0.5, 0, 1, 1.5, '2', 150, 6000, 6001, 6002}}) do
+        local t = {list_}
+        for i = 1, 6000 do rawset(t, i, i) end
+        seen[#seen + 1] = table.concat({{table.remove(t, position)}}) .. ' ' .. table.concat(t, ' ')
+        table.insert(t, position, 'new')
+        for i = -4, 6003 do seen[#seen + 1] = tostring(rawget(t, i)) end
+    end
+    return table.concat(seen, ' ')
+    """
+    assert node.ask("EVAL", script, 0).decode().split() == LuaRuntime().execute(script).split()
 
 
 def test_scripts_and_functions_share_nothing(node: Any) -> None:

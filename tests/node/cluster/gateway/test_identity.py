@@ -137,6 +137,16 @@ def test_node_releases_the_reply_of_a_command_that_closes_its_connection(gateway
         assert FrameParser(bytes.fromhex(boundary)).feed(output.read()) == [(b":1\r\n", Frame.CLOSING, b"")]
 
 
+def test_broadcast_tracking_names_only_keys_that_the_user_may_read(gateway: Deployment) -> None:
+    admin = gateway.connect("ACL SETUSER bob on >pw ~{a}shop* +@all")
+    client = gateway.connect("HELLO 3", "CLIENT TRACKING ON BCAST", "AUTH bob pw", "GET {a}shop")
+    admin.pipeline("SET {a}secret 1", "SET {a}shop 1")
+    assert client.read() == ["invalidate", ["{a}shop"]]
+    gateway.far.call("ACL", "SETUSER", "bob", "allkeys")
+    admin.call("SET {a}secret 2")
+    assert client.read() == ["invalidate", None]
+
+
 def test_listener_needs_permission_on_every_primary(gateway: Deployment) -> None:
     gateway.connect("ACL SETUSER bob on >pw ~* &* +@all")
     gateway.far.call("ACL", "SETUSER", "bob", "-@all")

@@ -166,7 +166,7 @@ def test_errors_do_not_reveal_passwords(node: Any, tmp_path: Path) -> None:
     path.write_text("user alice on #hunter2\n")
     config = Config()
     config.load_file(path)
-    with pytest.raises(ConfigFileError, match="Error loading ACL rule '#\\(redacted\\)' for the user named 'alice'"):
+    with pytest.raises(ConfigFileError, match="Error loading ACL rule '\\(redacted\\)' for the user named 'alice'"):
         create_server(config)
 
 

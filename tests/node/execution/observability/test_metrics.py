@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import urllib.request
 from collections.abc import Iterator
@@ -64,6 +65,23 @@ def test_metric_names_match_redis_exporter(served: tuple[Any, int]) -> None:
     assert found["redis_memory_used_bytes"][()] > 1e6
     assert found["redis_connected_clients"][()] >= 0
     assert {"redis_commands_processed_total", "redis_keyspace_hits_total", "redis_instance_info"} <= set(found)
+
+
+def test_no_error_code_or_setting_breaks_info_or_the_metrics(node: Any) -> None:
+    for byte in range(256):
+        node.ask("CONFIG", "RESETSTAT")
+        node.ask("CONFIG", "SET", "availability-zone", b"a%cb" % byte)
+        for code in (b"A%cB" % byte, b"A_B", chr(byte).encode(), "\u2028".encode()):
+            node.run(b"EVAL", b"return {err = ARGV[1] .. ' text'}", b"0", code)
+        lines = node.ask("INFO", "server", "errorstats").decode().splitlines()
+        assert all(
+            re.fullmatch(r"|# \w+|\w+:.*|errorstat_[^:,=]*:count=\d", line) and line.isprintable() for line in lines
+        )
+        assert sum(int(line[-1]) for line in lines if line.startswith("errorstat_")) >= 4
+        if byte in b'\0\n"\\:\x85\xff':
+            found = by_name(text_string_to_metric_families(b"".join(text(node.server)).decode()))
+            assert sum(found["redis_errors_total"].values()) == sum(node.server.dispatcher.errors.values())
+    assert ("A\\xffB",) in found["redis_errors_total"]
 
 
 def test_cluster_node_exports_cluster_metrics(connected: Any) -> None:
