@@ -665,11 +665,19 @@ local function run()
     return replies.encode(value, client_resp, script_resp), true
 end
 
+-- A hook can still stop the script after its last instruction, so this function needs protection too.
+local function run_to_end(body)
+    local ok, value, encoded = xpcall(body, locate)
+    is_running = false
+    return ok, value, encoded
+end
+
 -- Run `body` and clean up. Return a string or number, or an encoded reply and true, or the four fields of a
 -- failure (`Outcome` in engine.py).
 local function run_protected(body)
     -- The hook that stops a script fires on the next line, so it must be replaced on this same line.
-    local ok, value, encoded = xpcall(body, locate) if interruption then sethook(count_hook, "", HOOK_INSTRUCTIONS) end
+    local done, ok, value, encoded = pcall(run_to_end, body) if interruption then sethook(count_hook, "", HOOK_INSTRUCTIONS) end
+    if not done then ok, value = false, ok end
     is_running, interruption, callable, keys, arguments = false, nil, nil, nil, nil
     if rawget(base, "KEYS") then base.KEYS, base.ARGV = false, false end
     json.reset()

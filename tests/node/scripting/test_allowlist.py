@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import time
 import tracemalloc
+from collections import Counter
 from itertools import count, product
 from typing import Any
 
@@ -153,10 +154,13 @@ def test_no_function_can_be_made_to_crash_hang_or_copy_without_limit(
     assert len(paths) > 100
     positions = {name: position for position, name in enumerate(VALUES, 1)}
 
+    outcomes = Counter[str]()
+
     def call(path: bytes, arguments: int, *names: str) -> None:
         nonlocal polls
         polls, started_s = count(), time.process_time()
-        node.run(b"FCALL", b"f", b"0", path, b"%d" % arguments, *(b"%d" % positions[name] for name in names))
+        reply = node.run(b"FCALL", b"f", b"0", path, b"%d" % arguments, *(b"%d" % positions[name] for name in names))
+        outcomes["killed" if reply.startswith(b"-ERR killed") else "failed" if reply[:1] == b"-" else "returned"] += 1
         assert time.process_time() - started_s < CALL_MAX_CPU_S, (path, names)
 
     for path, first, second in product(paths, VALUES, VALUES):
@@ -169,3 +173,5 @@ def test_no_function_can_be_made_to_crash_hang_or_copy_without_limit(
             assert tracemalloc.get_traced_memory()[1] < LIMIT_BYTES, (path, first, arguments)
     finally:
         tracemalloc.stop()
+    assert outcomes["returned"] > 10 * len(paths), outcomes
+    assert outcomes["killed"] < outcomes.total() / 5, outcomes

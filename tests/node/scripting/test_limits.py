@@ -125,6 +125,18 @@ def test_script_that_catches_the_overflow_of_a_hook_can_be_killed(killing_node: 
     assert killing_node.error("EVAL", script, 0)
 
 
+def test_kill_at_any_instruction_leaves_the_interpreter_usable(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    reasons: list[bytes] = []
+    monkeypatch.setattr(running.ScriptRunner, "interrupt", lambda _: reasons[0] if reasons else None)
+    callback = "function(_, args) for _ = 1, args[1] do end return ballast and 1 end"
+    ballast = "local ballast = ('x'):rep(25e6)"  # In a large heap, every hook polls.
+    assert node.ask("FUNCTION", "LOAD", f"#!lua name=lib\n{ballast} redis.register_function('f', {callback})") == b"lib"
+    reasons.append(b"ERR killed")
+    for steps in range(800, 1000):
+        assert node.error("FCALL", "f", 0, 1e9).startswith("ERR killed")  # This restarts the count of instructions.
+        assert node.run(b"FCALL", b"f", b"0", b"%d" % steps).startswith((b":1", b"-ERR killed"))
+
+
 def test_compiling_is_limited_in_time(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(running, "COMPILE_TIMEOUT_NS", 1_000_000)
     source = f"if a then {'elseif a then ' * 290_000} end"  # This takes quadratic time.

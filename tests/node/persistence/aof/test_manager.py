@@ -293,14 +293,16 @@ def test_node_serves_nothing_after_a_failed_load(start: Start, file: str, monkey
 
 
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
-def test_lua_memory_limit_does_not_apply_to_saved_libraries(start: Start, appendonly: str) -> None:
+def test_saved_library_is_disabled_only_while_the_lua_memory_limit_is_too_low(start: Start, appendonly: str) -> None:
     node = start(appendonly=appendonly)
     write(node, "FUNCTION", "LOAD", LARGE_LIBRARY)
     write(node, "FUNCTION", "RESTORE", node.ask("FUNCTION", "DUMP"), "FLUSH")
     node.ask("SAVE")
     node = start(appendonly=appendonly, lua_memory_max="4mb")
-    assert node.ask("FCALL", "f", 0) is None
+    assert "is disabled here" in node.error("FCALL", "f", 0)
     assert "not enough memory" in node.error("FUNCTION", "LOAD", "REPLACE", LARGE_LIBRARY)
+    node.ask("SAVE")
+    assert start(appendonly=appendonly).ask("FCALL", "f", 0) is None
 
 
 @pytest.mark.parametrize("is_skipped", [False, True])
