@@ -395,7 +395,7 @@ function tables.foreach(list, callback) return foreach(list, with_hooks(callback
 function tables.foreachi(list, callback) return foreachi(list, with_hooks(callback)) end
 
 -- Move the items from `first` to `last` one place against the direction `step`. This is in Lua because of the holes: a
--- table with 30 items can have a length of a billion.
+-- table with 30 items can have a length of half a billion.
 local function shift(list, first, last, step)
     if getmetatable(list) == nil then
         for at = first, last, step do list[at - step] = list[at] end
@@ -429,24 +429,30 @@ function tables.remove(list, position)
     return value
 end
 
-local function is_quick_to_sort(list)
-    if #list > BUILTIN_SORT_MAX or getmetatable(list) ~= nil then return false end
-    local kind = type(list[1])
-    if kind ~= "string" then return kind == "number" end -- then the sort fails at the first value of another type
-    for at = 1, #list do
-        if type(list[at]) ~= "string" or #list[at] > BUILTIN_SORT_STRING_MAX then return false end
-    end
-    return true
+local function is_less(one, other) return one < other end
+
+local function is_long_string_less(one, other)
+    count_hook()
+    return one < other
 end
 
-local function is_less(one, other) return one < other end
+-- Return the comparator for a list that has none, or nil if Lua's own is quick. The first item decides the type, because
+-- comparing it with another type is an error.
+local function default_comparator(list)
+    local kind = type(rawget(list, 1))
+    for at = 1, kind == "string" and #list or 0 do
+        local value = rawget(list, at)
+        if type(value) == "string" and #value > BUILTIN_SORT_STRING_MAX then return is_long_string_less end
+    end
+    if #list > BUILTIN_SORT_MAX or (kind ~= "string" and kind ~= "number") then return is_less end
+end
 
 -- Sort large lists with a Lua comparator, so that hooks run. Some inputs take quadratic time.
 function tables.sort(list, comes_before)
     check_writable(list)
     if type(list) == "table" and #list > SHORT_LIST then
         if comes_before == nil then
-            comes_before = not is_quick_to_sort(list) and is_less or nil
+            comes_before = default_comparator(list)
         elseif type(comes_before) == "function" and getinfo(comes_before, "S").what == "C" then
             comes_before = with_hooks(comes_before)
         end
@@ -675,8 +681,9 @@ end
 -- Run `body` and clean up. Return a string or number, or an encoded reply and true, or the four fields of a
 -- failure (`Outcome` in engine.py).
 local function run_protected(body)
+    local count = HOOK_INSTRUCTIONS
     -- The hook that stops a script fires on the next line, so it must be replaced on this same line.
-    local done, ok, value, encoded = pcall(run_to_end, body) if interruption then sethook(count_hook, "", HOOK_INSTRUCTIONS) end
+    local done, ok, value, encoded = pcall(run_to_end, body) if interruption then sethook(count_hook, "", count) end
     if not done then ok, value = false, ok end
     is_running, interruption, callable, keys, arguments = false, nil, nil, nil, nil
     if rawget(base, "KEYS") then base.KEYS, base.ARGV = false, false end

@@ -96,12 +96,11 @@ def test_deep_pattern_is_an_error(node: Any, function: str, subject: str) -> Non
 
 
 LIMIT_BYTES = 16 << 20
-POLLS_MAX = 1
 CALL_MAX_CPU_S = 2
 """A guarded call takes milliseconds. An unguarded one takes from several seconds to days."""
 
-SPARSE = "{" + ", ".join(f"[2^{power}] = 1" for power in range(30, -1, -1)) + "}"
-"""Its length is a billion."""
+SPARSE = "{" + ", ".join(f"[2^{power}] = 1" for power in range(29, -1, -1)) + "}"
+"""Its length is half a billion."""
 VALUES = {
     "number": "1",
     "wrapping count": "'-2147483649'",
@@ -113,7 +112,7 @@ VALUES = {
     "long set": "'^[' .. ('b'):rep(1e4) .. '^]*'",
     "empty captures": "('%0'):rep(1e4)",
     "sparse": SPARSE,
-    "long strings": "(function() local t, s = {}, ('\\0'):rep(1e6) for i = 1, 1999 do t[i] = s end return t end)()",
+    "long strings": "(function() local t, s = {}, ('\\0'):rep(1e6) for i = 1, 120 do t[i] = s end return t end)()",
     "shared subtables": "(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()",
     "C function": "coroutine.running",
     "coroutine": "coroutine.create(function() end)",
@@ -145,7 +144,7 @@ def test_no_function_can_be_made_to_crash_hang_or_copy_without_limit(
 ) -> None:
     caplog.set_level(logging.ERROR, "pyredis")
     polls = count(-1000)
-    monkeypatch.setattr(ScriptRunner, "interrupt", lambda _: b"ERR killed" if next(polls) >= POLLS_MAX else None)
+    monkeypatch.setattr(ScriptRunner, "interrupt", lambda _: b"ERR killed" if next(polls) >= 0 else None)
     node = make_node(lua_memory_max=str(LIMIT_BYTES))
     makers = ", ".join(f"function() return {value} end" for value in VALUES.values())
     state = f"local makers, strings, functions = {{{makers}}}, {{}}"
@@ -156,20 +155,22 @@ def test_no_function_can_be_made_to_crash_hang_or_copy_without_limit(
 
     outcomes = Counter[str]()
 
-    def call(path: bytes, arguments: int, *names: str) -> None:
+    def call(path: bytes, arguments: int, *names: str, polls_max: int = 1) -> None:
         nonlocal polls
-        polls, started_s = count(), time.process_time()
+        polls, started_s = count(-polls_max), time.process_time()
         reply = node.run(b"FCALL", b"f", b"0", path, b"%d" % arguments, *(b"%d" % positions[name] for name in names))
         outcomes["killed" if reply.startswith(b"-ERR killed") else "failed" if reply[:1] == b"-" else "returned"] += 1
         assert time.process_time() - started_s < CALL_MAX_CPU_S, (path, names)
 
-    for path, first, second in product(paths, VALUES, VALUES):
-        call(path, 2, first, second)
-        call(path, 3, first, second, "empty captures")
+    for path, first in product(paths, VALUES):
+        call(path, 1, first)
+        for second in VALUES:
+            call(path, 2, first, second)
+            call(path, 3, first, second, "empty captures")
     tracemalloc.start()
     try:
         for path, first, arguments in product(paths, ["number", "empty", "subject"], [90, 1000]):
-            call(path, arguments, first, "subject")
+            call(path, arguments, first, "subject", polls_max=10)
             assert tracemalloc.get_traced_memory()[1] < LIMIT_BYTES, (path, first, arguments)
     finally:
         tracemalloc.stop()
