@@ -13,6 +13,7 @@ from ...protocol.errors import CommandError, as_text
 from ..client import Client
 from ..client_info import host_of, ip_address_of
 from ..interfaces import Reason
+from ..secrets import REDACTED
 from .users import Users, set_authenticated
 
 log = logging.getLogger("pyredis")
@@ -58,7 +59,8 @@ def authenticate(users: Users, client: Client, args: list[bytes], name: bytes, p
     is_valid = (user or users.superuser).accepts(password)  # An unknown user takes as long as a known one.
     if user is None or not is_valid:
         assert client.command is not None
-        users.log.add(client, client.command, Reason.AUTH, args[0], name)
+        # An unknown name may be the password, as in `AUTH password user` or `HELLO 3 AUTH password SETNAME name`.
+        users.log.add(client, client.command, Reason.AUTH, args[0], REDACTED if user is None else name)
         if users.login_throttle.record_failure(address, name, client.clock.monotonic_ms):
             log.warning("Too many logins from %s have failed: delaying further attempts", as_text(host_of(client)))
         raise CommandError(WRONG_PASSWORD, "WRONGPASS")
