@@ -9,7 +9,7 @@ from typing import Final
 
 from ...execution.client import Client
 from ...execution.command import command, key
-from ...protocol.arguments.glob import Matcher, matcher
+from ...protocol.arguments.glob import Matcher, check_patterns, matcher
 from ...protocol.arguments.regex import PATTERN_MAX_BYTES, compile_regex
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import array
@@ -72,6 +72,7 @@ def argrep(client: Client, args: list[bytes]) -> bytes:
     """  # noqa: E501
     start, end = [0 if arg == b"-" else None if arg == b"+" else parse_index(arg) for arg in args[2:4]]
     query = _parse_query(args[4:])
+    check_patterns(operand for kind, operand in query.predicates if kind == b"GLOB")
     tests = [_compile(kind, operand, query.nocase) for kind, operand in query.predicates]
     value = arrays.lookup_read(client.db, args[1])
     combine = all if query.needs_all else any

@@ -6,7 +6,7 @@ from collections.abc import Container
 
 from ...execution.client import CLIENT_MIGRATION, CLIENT_TRUSTED, Client
 from ...execution.command import Command, command, numkeys
-from ...protocol.arguments.glob import matches
+from ...protocol.arguments.glob import matcher
 from ...protocol.arguments.options import Options, flag, option
 from ...protocol.errors import CommandError, as_text, subcommand_error
 from ...protocol.reply import OK, array, bulk, integer, simple
@@ -137,7 +137,7 @@ def function_list(scripting: Scripting, client: Client, args: list[bytes]) -> by
         [
             _encode_library(client, library, with_code=options.with_code)
             for library in scripting.functions.libraries.values()
-            if options.library is None or matches(options.library, library.name, nocase=True)
+            if options.library is None or matcher(options.library, nocase=True)(library.name)
         ]
     )
 

@@ -2,20 +2,24 @@
 
 Matching is O(pattern * string) in the worst case. Every atom between two stars consumes exactly one byte, so the
 leftmost match of such a segment is always correct, and an atomic group can prevent backtracking into it.
+
+A pattern of only literals and stars needs no compilation. Any other becomes a regular expression, which takes about
+ten microseconds per byte, so a client may send only short ones.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
+from operator import methodcaller
 
 from ..errors import CommandError
 
-PATTERN_MAX_BYTES = 256 * 1024
-"""Longer patterns are rejected because they are too expensive to compile."""
+COMPILED_MAX_BYTES = 1024
+COMPILED_PER_COMMAND_MAX_BYTES = 16 << 10
+"""The limits on a client's patterns with `?`, `[` or a backslash: for each, and for all in one command."""
 
-CACHED_PATTERN_MAX_BYTES = 1024
 CACHED_PATTERNS_MAX = 256
 CACHED_LONG_PATTERNS_MAX = 16
 
@@ -24,26 +28,43 @@ Matcher = Callable[[bytes], object]
 
 _TOKEN = re.compile(rb"[^*?\[\\]+|[*?]+|\[|\\.?", re.DOTALL)
 _SPECIAL = re.compile(rb"[*?\[\\]")
+_NEEDS_COMPILATION = re.compile(rb"[?\[\\]")
+_WILDCARDS = re.compile(rb"[*?]+")
 _UPPERCASE_MASK = ((1 << 26) - 1) << ord("A")
 
 
 def matcher(pattern: bytes, nocase: bool = False) -> Matcher:
-    r"""Compile a glob pattern. Recent patterns are cached.
+    r"""Compile a client's glob pattern. Recent patterns are cached.
 
     The syntax is `*`, `?`, `[a-z]`, `[^a-z]` and `\x` for a literal x. As in Redis, the empty string matches only the
     empty pattern (not even `*`), an unclosed class ends with the pattern, and bytes above 127 are negative in ranges.
     `nocase` ignores the case of ASCII letters.
+
+    Raises:
+        CommandError: If the pattern is too long.
     """
-    if len(pattern) > PATTERN_MAX_BYTES:
-        raise CommandError("pattern is too long")
-    if len(pattern) <= CACHED_PATTERN_MAX_BYTES:
+    if len(pattern) <= COMPILED_MAX_BYTES:
         return _cached(pattern, nocase)
-    return _cached_long(pattern, nocase)
+    check_patterns([pattern])
+    return _compile(pattern, nocase)
+
+
+def check_patterns(patterns: Iterable[bytes]) -> None:
+    """Raise CommandError if the patterns of one command would take too long to compile."""
+    total_bytes = 0
+    for pattern in filter(_NEEDS_COMPILATION.search, patterns):
+        size_bytes = len(pattern if b"[" in pattern or b"\\" in pattern else _WILDCARDS.sub(b"*", pattern))
+        if size_bytes > COMPILED_MAX_BYTES:
+            raise CommandError(f"pattern is too long: with ?, [ or \\ it may have at most {COMPILED_MAX_BYTES} bytes")
+        if (total_bytes := total_bytes + size_bytes) > COMPILED_PER_COMMAND_MAX_BYTES:
+            raise CommandError(
+                f"patterns with ?, [ or \\ exceed {COMPILED_PER_COMMAND_MAX_BYTES} bytes: send fewer at a time"
+            )
 
 
 def matches(pattern: bytes, string: bytes, nocase: bool = False) -> bool:
-    """Return whether `string` matches a glob pattern."""
-    return bool(matcher(pattern, nocase)(string))
+    """Return whether `string` matches an administrator's glob pattern, which may have any length."""
+    return bool((_cached if len(pattern) <= COMPILED_MAX_BYTES else _cached_long)(pattern, nocase)(string))
 
 
 def matches_all_with_prefix(pattern: bytes, prefix: bytes) -> bool:
@@ -59,12 +80,31 @@ def literal_prefix(pattern: bytes) -> bytes:
 
 
 def _compile(pattern: bytes, nocase: bool) -> Matcher:
-    if not nocase and _SPECIAL.search(pattern) is None:
+    if _NEEDS_COMPILATION.search(pattern):
+        return re.compile(_translate(pattern, nocase), re.DOTALL).fullmatch
+    if nocase:
+        is_match = _compile(pattern.lower(), False)
+        return lambda string: is_match(string.lower())
+    if b"*" not in pattern:
         return lambda string: string == pattern
-    if not nocase and pattern[-1:] == b"*" and len(pattern) > 1 and _SPECIAL.search(pattern[:-1]) is None:
-        prefix = pattern[:-1]
-        return lambda string: string.startswith(prefix)
-    return re.compile(_translate(pattern, nocase), re.DOTALL).fullmatch
+    prefix, *inner, suffix = pattern.split(b"*")
+    inner = [*filter(None, inner)]
+    if not inner and not suffix:
+        return (lambda string: string.startswith(prefix)) if prefix else bool
+    if len(inner) == 1 and not prefix and not suffix:
+        return methodcaller("count", inner[0])
+
+    def has_parts(string: bytes) -> bool:
+        start, stop = len(prefix), len(string) - len(suffix)
+        if start > stop or not string.startswith(prefix) or not string.endswith(suffix):
+            return False
+        for part in inner:
+            if (start := string.find(part, start, stop)) < 0:
+                return False
+            start += len(part)
+        return True
+
+    return has_parts
 
 
 _cached = lru_cache(CACHED_PATTERNS_MAX)(_compile)

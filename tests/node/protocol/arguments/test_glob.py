@@ -7,7 +7,8 @@ from time import thread_time
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pyredis_cluster.node.protocol.arguments.glob import PATTERN_MAX_BYTES, matcher, matches
+from pyredis_cluster.node.protocol.arguments import glob
+from pyredis_cluster.node.protocol.arguments.glob import COMPILED_MAX_BYTES, check_patterns, matcher, matches
 from pyredis_cluster.node.protocol.errors import CommandError
 
 
@@ -117,11 +118,32 @@ def test_hostile_patterns_take_bounded_time(pattern: bytes, text: bytes) -> None
     assert thread_time() - started < 5
 
 
-def test_long_patterns_used_in_turn_are_compiled_once() -> None:
-    compiled = {pattern: matcher(pattern) for pattern in (b"[a]" * 500, b"[b]" * 500)}
-    assert all(matcher(pattern) is first for pattern, first in compiled.items())
+@given(
+    st.lists(st.sampled_from([*b"**abA"]), max_size=9).map(bytes),
+    st.lists(st.sampled_from([*b"aabA"]), max_size=7).map(bytes),
+    st.booleans(),
+)
+def test_patterns_of_stars_and_literals_agree_with_reference(pattern: bytes, text: bytes, nocase: bool) -> None:
+    assert matches(pattern, text, nocase) == oracle(pattern, text, nocase)
 
 
-def test_pattern_that_is_too_long_is_rejected() -> None:
+def test_long_patterns_of_an_administrator_are_compiled_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    texts = {b"[a]" * 500: b"a" * 500, b"[b]" * 500: b"b" * 500}
+    assert all(map(matches, texts, texts.values()))
+    monkeypatch.delattr(glob, "_translate")
+    assert all(map(matches, texts, texts.values()))
+
+
+@pytest.mark.parametrize("unit", [b"a?", b"[a]", b"\\a", b"[*"])
+def test_pattern_that_is_expensive_to_compile_is_rejected(unit: bytes) -> None:
+    pattern = unit * (COMPILED_MAX_BYTES // len(unit))
+    matcher(pattern)
     with pytest.raises(CommandError, match="pattern is too long"):
-        matches(b"*" * (PATTERN_MAX_BYTES + 1), b"a")
+        matcher(pattern + unit)
+    with pytest.raises(CommandError, match="send fewer at a time"):
+        check_patterns([pattern] * 17)
+
+
+@pytest.mark.parametrize("unit", [b"a", b"a*", b"*?"])
+def test_pattern_that_is_cheap_to_compile_may_be_long(unit: bytes) -> None:
+    assert matcher(unit * 50_000)(b"a" * 50_000)
