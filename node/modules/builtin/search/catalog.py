@@ -24,6 +24,8 @@ from .synonyms import Synonyms
 require(*module.requires)
 
 DEFINITION_BYTES_MAX: Final = 1 << 17
+INDEXES_PER_KEY_MAX: Final = 32
+"""Each index has a budget for a document, so this bounds what one write can cost."""
 
 INDEX: Final = b"index:"
 ALIAS: Final = b"alias:"
@@ -49,8 +51,24 @@ async def extend_definition(context: Context, name: bytes, args: Sequence[bytes]
     data = msgpack.packb([*(msgpack.unpackb(previous) if previous else ()), args])
     if len(name) + len(data) > DEFINITION_BYTES_MAX:
         raise CommandError(f"The definition of the index is longer than {DEFINITION_BYTES_MAX} bytes")
-    check_access(context, load_schema(name, data))
+    check_access(context, schema := load_schema(name, data))
+    if previous is None:
+        _check_overlap(context, schema)
     await context.update_metadata({INDEX + name: data})
+
+
+def _check_overlap(context: Context, added: Schema) -> None:
+    """Raise CommandError if a new index would leave a key in too many indexes."""
+    if len(entries := select_entries(context.metadata, INDEX)) < INDEXES_PER_KEY_MAX:
+        return
+    schemas = [added, *(load_schema(name, data) for name, data in entries.items())]
+    enclosing: list[tuple[bytes, bytes]] = []  # The indexes that have keys with the current prefix.
+    for prefix, name in sorted((prefix, schema.name) for schema in schemas for prefix in schema.prefixes):
+        enclosing = [each for each in enclosing if prefix.startswith(each[0])]
+        if name not in (names := {each for _, each in enclosing}):
+            enclosing.append((prefix, name))
+        if len(enclosing) > INDEXES_PER_KEY_MAX and added.name in {name, *names}:
+            raise CommandError(f"A key can be in at most {INDEXES_PER_KEY_MAX} indexes: use a more specific PREFIX")
 
 
 def is_extension(data: bytes, previous: bytes) -> bool:

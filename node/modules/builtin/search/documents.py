@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from typing import Any, Final
 
-from pyredis_cluster.node.modules.api import Database, decode_text
+from pyredis_cluster.node.modules.api import CommandError, Database, decode_text
 from pyredis_cluster.node.modules.builtin.json.document import Document as JsonValue
 from pyredis_cluster.node.modules.builtin.json.limits import Budget
 from pyredis_cluster.node.modules.builtin.json.paths import parse_path
@@ -15,6 +15,32 @@ from .schema import Schema
 
 _PATH_STEPS_MIN: Final = 20_000
 """A path runs for many documents, so its work may otherwise grow only with the size of each."""
+
+VALUE_OVERHEAD_BYTES: Final = 32
+_INDEXED_MIN_BYTES: Final = 8 << 10
+_INDEXED_FACTOR: Final = 8
+
+
+class IndexingBudget:
+    """What one index may read from one document, where any number of attributes can name the same value."""
+
+    __slots__ = ("_document", "_limit_bytes", "_used_bytes")
+
+    def __init__(self, document: "Document") -> None:
+        self._document = document
+        self._limit_bytes = _INDEXED_MIN_BYTES
+        self._used_bytes = 0
+
+    def spend(self, size_bytes: int) -> None:
+        """Count values that are about to be indexed. Raise CommandError if they are too many."""
+        self._used_bytes += size_bytes
+        if self._used_bytes > self._limit_bytes == _INDEXED_MIN_BYTES:  # Most documents need not be measured.
+            self._limit_bytes += _INDEXED_FACTOR * self._document.measure()
+        if self._used_bytes > self._limit_bytes:
+            raise CommandError(
+                f"The attributes read more than {_INDEXED_FACTOR} times the size of the document: "
+                "index each value under fewer attributes"
+            )
 
 
 class Document(ABC):
@@ -34,6 +60,10 @@ class Document(ABC):
     @abstractmethod
     def load_all(self, dialect: int = 2) -> dict[bytes, bytes]:
         """Return all fields of a hash, or a JSON document under the name `$`. Do not change the result."""
+
+    @abstractmethod
+    def measure(self) -> int:
+        """Return the size in bytes. It is the same on every node, however the value is stored."""
 
     def read(self, path: bytes | None) -> bytes | None:
         """Return the first value at a path as a string."""
@@ -60,6 +90,9 @@ class _HashDocument(Document):
     def load(self, name: bytes, dialect: int = 2) -> bytes | None:
         field = self._schema.fields.get(name)
         return self._fields.get(field.path if field else name)
+
+    def measure(self) -> int:
+        return sum(map(len, self._fields.values())) + VALUE_OVERHEAD_BYTES * len(self._fields)
 
     def load_all(self, dialect: int = 2) -> dict[bytes, bytes]:
         if (payload := self._schema.payload_field) is None:
@@ -94,6 +127,9 @@ class _JsonDocument(Document):
         if dialect < 3:
             return self.read(path)
         return dump(values).encode() if (values := self.find(path)) else None
+
+    def measure(self) -> int:
+        return self._value.size
 
     def load_all(self, dialect: int = 2) -> dict[bytes, bytes]:
         text = self._value.to_bytes()

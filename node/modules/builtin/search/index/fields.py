@@ -21,6 +21,7 @@ from sortedcontainers import SortedList
 
 from .. import geo
 from ..analysis import STEM_MARK, fold_words, stem_term
+from ..documents import VALUE_OVERHEAD_BYTES
 from ..query.plan import GeoRadius, Knn, NumericRange, VectorRange
 from ..schema import GEO, NUMERIC, TAG, TEXT, VECTOR, Field, Schema
 from .storage import Postings, Rows, store, to_array, to_bitmap
@@ -28,6 +29,7 @@ from .storage import Postings, Rows, store, to_array, to_bitmap
 VALUE_BREAK: Final = "\x01"
 """Stands between the words of two strings in a JSON array."""
 WORD_BREAK: Final = "\x00"
+_LINK_BYTES: Final = 4
 
 _TagValues = bytes | tuple[str, ...]
 """The single string of a TAG field, or else the strings that its JSON values stand for."""
@@ -58,6 +60,14 @@ class FieldIndex(ABC):
     @abstractmethod
     def set(self, doc_id: int, parsed: Any) -> None:
         """Replace a document's values. An empty sequence removes them."""
+
+    def weigh(self, values: list[Any]) -> int:
+        """Return what the result of `Document.find` counts in an `IndexingBudget`."""
+        size_bytes = 0
+        for value in values:
+            for each in value if type(value) is list else (value,):
+                size_bytes += VALUE_OVERHEAD_BYTES + (len(each) if type(each) in (bytes, str) else 0)
+        return size_bytes
 
     def _type_error(self) -> CommandError:
         return CommandError(f"Invalid JSON type for the {self.field.type} field `{decode_text(self.field.name)}`")
@@ -337,6 +347,11 @@ class VectorFieldIndex(FieldIndex):
 
     def parse(self, values: list[Any], language: str) -> list[Array]:
         return [self._to_vector(value) for value in values if value is not None]
+
+    def weigh(self, values: list[Any]) -> int:
+        options = self.field.vector
+        links_bytes = _LINK_BYTES * 2 * options.m if options.algorithm == "HNSW" else 0
+        return len(values) * (VALUE_OVERHEAD_BYTES + self._space.vector_bytes + links_bytes)
 
     def _to_vector(self, value: Any) -> Array:
         if isinstance(value, bytes):

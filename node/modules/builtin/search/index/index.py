@@ -14,7 +14,7 @@ from pyroaring import BitMap
 
 from ..aggregate.expressions import compile_expression
 from ..aggregate.values import Value, to_number
-from ..documents import Document, format_value, read_document
+from ..documents import Document, IndexingBudget, format_value, read_document
 from ..schema import NUMERIC, Field, Schema
 from .fields import FIELD_INDEXES, FieldIndex, TermIndex, TextIndex, VectorFieldIndex, find_top_frequency, flatten
 from .storage import store, to_array, to_bitmap
@@ -141,8 +141,8 @@ class Index:
         self._deferred_failures.discard(key)
         document = read_document(self._database, self.schema, key)
         try:
-            if document is not None and self._passes_filter(key, document):
-                self._put(key, document, self.unbuilt if only_unbuilt and key in self.ids else self.fields)
+            if document is not None and self._passes_filter(key, document, budget := IndexingBudget(document)):
+                self._put(key, document, budget, only_unbuilt=only_unbuilt and key in self.ids)
                 return
         except CommandError as error:
             self.failures[key] = error.message
@@ -171,24 +171,28 @@ class Index:
         if not database.is_out_of_memory():
             database.start_task(takewhile(lambda _: not database.is_out_of_memory(), task))
 
-    def _passes_filter(self, key: bytes, document: Document) -> bool:
+    def _passes_filter(self, key: bytes, document: Document, budget: IndexingBudget) -> bool:
         if self._filter is None:
             return True
         row: dict[bytes, Value] = {}
         for name in self._filter.properties:
             if (value := key if name == b"__key" else document.load(name)) is not None:
+                budget.spend(0 if value is key else len(value))
                 field = self.schema.fields.get(name)
                 row[name] = to_number(value) if field and field.type == NUMERIC else value
         return self._filter.matches(row)
 
-    def _put(self, key: bytes, document: Document, names: Iterable[bytes]) -> None:
+    def _put(self, key: bytes, document: Document, budget: IndexingBudget, *, only_unbuilt: bool) -> None:
         language, score = document.language, self._read_score(document)
         doc_id = self.ids[key] if key in self.ids else self._allocate(key)
         store(self.scores, doc_id, score)
-        for each in map(self.fields.__getitem__, names):
+        for each in self.fields.values():
             field = each.field
             try:
                 values = document.find(field.path)
+                budget.spend(each.weigh(values))  # Built fields count too, so the result does not depend on history.
+                if only_unbuilt and field.name not in self.unbuilt:
+                    continue
                 each.set(doc_id, each.parse(values, language))
             except CommandError:
                 if field.name not in self.unbuilt:
