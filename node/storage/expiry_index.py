@@ -21,6 +21,13 @@ BUCKET_SHIFT = 8
 SMALL_INDEX_MAX = 512
 """The size limit of a `SmallExpiryIndex`."""
 
+_TIME_OFFSET_MS = 1 << 63
+
+
+def _bucket_of(when_ms: int) -> bytes:
+    """Return a key that sorts by time. It is not an integer, because clients could make those collide."""
+    return (when_ms + _TIME_OFFSET_MS >> BUCKET_SHIFT).to_bytes(8)
+
 
 class ExpiryIndex:
     """A mapping from key to expiry time in Unix milliseconds.
@@ -31,12 +38,12 @@ class ExpiryIndex:
     __slots__ = ("_buckets", "_order", "_when")
 
     def __init__(self, expiries: dict[bytes, int] | None = None) -> None:
-        buckets: defaultdict[int, dict[bytes, None]] = defaultdict(dict)
+        buckets: defaultdict[bytes, dict[bytes, None]] = defaultdict(dict)
         for key, when_ms in (expiries or {}).items():
-            buckets[when_ms >> BUCKET_SHIFT][key] = None
+            buckets[_bucket_of(when_ms)][key] = None
         self._when: Table[int] = Table(expiries)
         self._buckets = {bucket: fit_mapping(keys, False) for bucket, keys in buckets.items()}
-        self._order: SortedList[int] = SortedList(buckets)
+        self._order: SortedList[bytes] = SortedList(buckets)
 
     @property
     def count(self) -> int:
@@ -60,7 +67,7 @@ class ExpiryIndex:
     def set(self, key: bytes, when_ms: int) -> None:
         self.discard(key)
         self._when[key] = when_ms
-        bucket = when_ms >> BUCKET_SHIFT
+        bucket = _bucket_of(when_ms)
         keys = self._buckets.get(bucket)
         if keys is None:
             keys = CompactDict()
@@ -73,7 +80,7 @@ class ExpiryIndex:
         when_ms = self._when.pop(key)
         if when_ms is None:
             return False
-        bucket = when_ms >> BUCKET_SHIFT
+        bucket = _bucket_of(when_ms)
         del self._buckets[bucket][key]
         if not self._buckets[bucket]:
             del self._buckets[bucket]
@@ -86,16 +93,16 @@ class ExpiryIndex:
         The keys stay in the index until the caller deletes them. A large bucket is skipped until its time has passed.
         After an empty list, the caller should ask again.
         """
-        if not self._order or (bucket := self._order[0]) > now_ms >> BUCKET_SHIFT:
+        if not self._order or (bucket := self._order[0]) > _bucket_of(now_ms):
             return None
         keys = self._buckets[bucket]
         if type(keys) is Table:
-            return scan_keys(keys, 0, limit)[1][:limit] if bucket < now_ms >> BUCKET_SHIFT else None
+            return scan_keys(keys, 0, limit)[1][:limit] if bucket < _bucket_of(now_ms) else None
         return [*islice((key for key in keys if self._when[key] <= now_ms), limit)] or None
 
     def first_ms(self) -> int:
         """Return a lower bound of all expiry times. The index must not be empty."""
-        return int(self._order[0]) << BUCKET_SHIFT
+        return (int.from_bytes(self._order[0]) << BUCKET_SHIFT) - _TIME_OFFSET_MS
 
     def sample(self, count: int, rng: Random) -> list[bytes]:
         """Return up to `count` random keys, and at least one unless the index is empty. O(count)."""
@@ -108,7 +115,7 @@ class ExpiryIndex:
 
     def _check(self) -> None:
         assert len(self._when) == sum(map(len, self._buckets.values()))
-        assert all(key in self._buckets[when_ms >> BUCKET_SHIFT] for key, when_ms in self._when.items())
+        assert all(key in self._buckets[_bucket_of(when_ms)] for key, when_ms in self._when.items())
         assert sorted(self._buckets) == [*self._order]
         assert all(self._buckets.values())
 

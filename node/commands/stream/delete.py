@@ -15,6 +15,7 @@ from ...protocol.arguments.numbers import INT64_MAX, parse_integer, parse_intege
 from ...protocol.arguments.options import Options, as_given, choice, option
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import ZERO, array, integer
+from ...storage.int_dict import IntDict
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX
 from ...storage.types.stream.ids import format_id, parse_id, parse_ids
@@ -46,6 +47,10 @@ def batch_ids(words: list[bytes], ids: list[int]) -> Effects:
     return [[*words, *map(format_id, ids[first : first + PROPAGATED_MAX_IDS])] for first in firsts]
 
 
+def _to_set(ids: list[int]) -> IntDict[None]:
+    return IntDict((entry_id, None) for entry_id in ids)
+
+
 def _choose(references: bytes, name: bytes, stream: Stream, effects: Effects, ids: list[int], count: int) -> list[int]:
     """Return up to `count` of the IDs that may be deleted. With DELREF, also remove them from all groups."""
     if references == ACKED:
@@ -53,7 +58,7 @@ def _choose(references: bytes, name: bytes, stream: Stream, effects: Effects, id
     chosen = ids[:count]
     if references == DELREF:
         for group_name, group in stream.groups.items():
-            if not group.pending.keys().isdisjoint(chosen):
+            if group:
                 effects += batch_ids([b"XACK", name, group_name], [*filter(group.acknowledge, chosen)])
     return chosen
 
@@ -248,11 +253,11 @@ def xdelex(client: Client, args: list[bytes]) -> bytes:
         client.db.keyspace.dirty += 1
     if (effects or deleted) and client.context.journal.active:
         client.propagated = effects + batch_ids([b"XDEL", args[1]], deleted)
-    unreported, unreferenced = {*deleted}, {*chosen}
+    unreported, unreferenced = _to_set(deleted), _to_set(chosen)
     replies = []
     for entry_id in ids:
         replies.append(DELETED if entry_id in unreported else NOT_FOUND if entry_id in unreferenced else REFERENCED)
-        unreported.discard(entry_id)
+        unreported.pop(entry_id, None)
     return array(replies)
 
 
@@ -286,9 +291,9 @@ def xackdel(client: Client, args: list[bytes]) -> bytes:
     if acknowledged and client.context.journal.active:
         effects += batch_ids([b"XDEL", args[1]], deleted)
         client.propagated = batch_ids([b"XACK", args[1], args[2]], acknowledged) + effects
-    unreported, unreferenced = {*acknowledged}, {*chosen}
+    unreported, unreferenced = _to_set(acknowledged), _to_set(chosen)
     replies = []
     for entry_id in ids:
         replies.append(NOT_FOUND if entry_id not in unreported else DELETED if entry_id in unreferenced else REFERENCED)
-        unreported.discard(entry_id)
+        unreported.pop(entry_id, None)
     return array(replies)

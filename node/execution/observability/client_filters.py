@@ -62,8 +62,8 @@ def _parse_any_id(arg: bytes) -> int:
 
 
 def _one_of(*ids: bytes, negate: bool = False, parse: Callable[[bytes], int] = _parse_positive_id) -> Predicate:
-    wanted = frozenset(map(parse, ids))
-    return lambda _, other: (other.id in wanted) is not negate
+    wanted = {str(parse(each)) for each in ids}  # A client could make the hashes of integers collide.
+    return lambda _, other: (str(other.id) in wanted) is not negate
 
 
 def _at_least(read: Callable[[Client], int], name: str) -> Callable[[bytes], Predicate]:

@@ -18,6 +18,7 @@ from pyredis_cluster.node.native.binding import native
 
 from ...codecs import rdb
 from ...codecs.errors import RdbFormatError
+from ...int_dict import IntDict
 from ...journal.optional import wrap_optional
 from .. import rewrite
 from ..base import Commands, Encoded, Limits, Loaded, ValueType, register
@@ -250,17 +251,17 @@ def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
         group.entries_read = READ_UNKNOWN if read == UINT64_MAX else saturate(read)
     else:
         group.entries_read = stream.entries_up_to(group.last_id)
-    pending: dict[int, tuple[int, int]] = {}
+    pending = IntDict[tuple[int, int]]()
     for _ in range((yield rdb.read_length)):
         entry_id = int.from_bytes((yield _id))
         when_ms = yield from _read_time()
         if entry_id in pending:
             raise RdbFormatError("duplicate pending stream entry")
         pending[entry_id] = when_ms, saturate((yield rdb.read_length))
-    owners: dict[int, Consumer] = {}
+    owners = IntDict[Consumer]()
     for _ in range((yield rdb.read_length)):
         yield from _read_consumer(group, rdb_type, pending, owners)
-    released: dict[int, None] = {}
+    released = IntDict[None]()
     if rdb_type >= rdb.TYPE_STREAM_LISTPACKS_5:
         for _ in range((yield rdb.read_length)):
             entry_id = int.from_bytes((yield _id))
@@ -276,7 +277,7 @@ def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
 
 
 def _read_consumer(
-    group: Group, rdb_type: int, pending: Container[int], owners: dict[int, Consumer]
+    group: Group, rdb_type: int, pending: Container[int], owners: IntDict[Consumer]
 ) -> Generator[_Parse, Any, None]:
     name = yield rdb.read_string
     if name in group.consumers:

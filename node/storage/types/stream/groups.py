@@ -14,6 +14,7 @@ from typing import Final
 
 from sortedcontainers import SortedList
 
+from ...int_dict import KEY_BYTES, IntDict
 from .block import ID_MAX
 
 READ_UNKNOWN: Final = -1
@@ -76,7 +77,7 @@ class Group:
         self.last_id = last_id
         """The highest delivered ID."""
         self.entries_read = entries_read
-        self.pending: dict[int, Delivery] = {}
+        self.pending: IntDict[Delivery] = IntDict()
         """Callers may read this, but modify it only through methods."""
         self.consumers: dict[bytes, Consumer] = {}
         self.released: Consumer | None = None
@@ -87,7 +88,7 @@ class Group:
         """`delivery time << _ID_BITS | ID` of the pending entries. Built by the first `idle_since`."""
 
     def __len__(self) -> int:
-        return len(self.pending)
+        return len(self.pending.encoded)
 
     def add_consumer(self, name: bytes, now_ms: int) -> Consumer:
         """Create and return a consumer whose name is not in use."""
@@ -104,8 +105,9 @@ class Group:
 
     def deliver(self, entry_id: int, consumer: Consumer, when_ms: int, count: int = 1) -> None:
         """Make an entry pending for `consumer`, taking it from any previous owner. O(log n)."""
-        previous = self.pending.get(entry_id)
-        self.pending[entry_id] = consumer, when_ms, count
+        pending, key = self.pending.encoded, entry_id.to_bytes(KEY_BYTES)
+        previous = pending.get(key)
+        pending[key] = consumer, when_ms, count
         consumer.pending_count += 1
         if previous is not None:
             previous[0].pending_count -= 1
@@ -115,7 +117,7 @@ class Group:
             else:
                 self._by_id[previous[0]].remove(entry_id)
             self._by_id[consumer].add(entry_id)
-        elif len(self.pending) > UNORDERED_MAX_ENTRIES:
+        elif len(pending) > UNORDERED_MAX_ENTRIES:
             self._build_index()
         if self._by_time is not None:
             if previous is not None:
@@ -141,14 +143,14 @@ class Group:
 
     def acknowledge(self, entry_id: int) -> bool:
         """Remove an entry from the pending ones and return whether it was there. O(log n)."""
-        delivery = self.pending.pop(entry_id, None)
+        delivery = self.pending.encoded.pop(entry_id.to_bytes(KEY_BYTES), None)
         if delivery is None:
             return False
         delivery[0].pending_count -= 1
         if self._by_id is not None:
             self._by_id[None].remove(entry_id)
             self._by_id[delivery[0]].remove(entry_id)
-            if not self.pending:
+            if not self.pending.encoded:
                 self._by_id = None
         if self._by_time is not None:
             self._by_time.discard(delivery[1] << _ID_BITS | entry_id)

@@ -312,7 +312,7 @@ class Stream:
         last_id = min((group.last_id for group in groups), default=ID_MAX)
         found = [entry_id for entry_id in ids if entry_id <= last_id]
         for group in groups:
-            if not group.pending.keys().isdisjoint(found):
+            if group:
                 found = [entry_id for entry_id in found if entry_id not in group.pending]
         return found
 

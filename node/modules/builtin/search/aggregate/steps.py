@@ -84,7 +84,8 @@ class Group(NamedTuple):
         columns = [[properties.get(name) for _, properties in rows] for name in execution.deadline.watch(self.names)]
         parts: defaultdict[tuple[Value, ...], list[Row]] = defaultdict(list)
         try:
-            for values, row in zip(zip(*columns, strict=True), rows, strict=True):
+            # Clients can choose numbers whose hashes collide, so this loop is not always fast.
+            for values, row in zip(zip(*columns, strict=True), execution.deadline.watch(rows), strict=True):
                 parts[values].append(row)
         except TypeError:  # A list or a map is not hashable.
             return self._expand_lists(rows, execution)

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping
+from struct import Struct
 from typing import Any, Final, TypeAlias
 
 from pyredis_cluster.node.modules.api import CommandError, parse_float
@@ -11,6 +12,7 @@ Properties: TypeAlias = Mapping[bytes, Value]
 
 VALUE_OVERHEAD_BYTES: Final = 48
 MAP_OVERHEAD_BYTES: Final = 192
+_DOUBLE: Final = Struct("d")
 
 
 def to_number(value: Value) -> float | None:
@@ -48,7 +50,8 @@ def order_key(value: Value) -> tuple[Any, ...]:
     if isinstance(value, bytes):
         return 2, value
     if isinstance(value, float):
-        return (1,) if math.isnan(value) else (0, value)
+        # The bytes give the key a secret hash. Clients could choose numbers whose own hashes collide.
+        return (1,) if math.isnan(value) else (0, value, _DOUBLE.pack(value + 0.0))
     if isinstance(value, list):
         return 3, *map(order_key, value)
     if isinstance(value, dict):

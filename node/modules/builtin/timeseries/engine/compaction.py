@@ -10,6 +10,7 @@ arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, s
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from itertools import groupby
 from math import isnan, nan
 from typing import Final
 
@@ -37,10 +38,10 @@ def apply(context: Context, name: bytes, series: Series, event: bytes, *effect: 
     event_count = 1
     match effect if event in _EVENTS else ():
         case (b"PUT", *pairs) if pairs and len(pairs) % 2 == 0:
-            series.put(dict(map(_parse_sample, pairs[::2], pairs[1::2])))
+            series.put([*map(_parse_sample, pairs[::2], pairs[1::2])])
             event_count = len(pairs) // 2
         case (b"REMOVE", *timestamps) if not series.rules:
-            changes = {parse_natural(each, INVALID_TIMESTAMP): None for each in timestamps}
+            changes = [(parse_natural(each, INVALID_TIMESTAMP), None) for each in timestamps]
             series.delete_expired()
             series.samples.update(changes)
         case (b"DEL", start, end):
@@ -187,8 +188,9 @@ def put(
         if not (closed := [at for at in due if at < open_ms]):
             continue
         buckets = _aggregate(source, rule, closed)
-        if emptied := {rule.bucket_start(at) for at in erased if at < open_ms}.difference(dict(buckets)):
-            apply(context, each, destination, b"ts.del", b"REMOVE", *[b"%d" % at for at in sorted(emptied)])
+        touched = np.array([rule.bucket_start(at) for at in erased if at < open_ms], TIME)
+        if erased and (emptied := np.setdiff1d(touched, np.array([at for at, _ in buckets], TIME)).tolist()):
+            apply(context, each, destination, b"ts.del", b"REMOVE", *[b"%d" % at for at in emptied])
         store(context, each, destination, b"ts.add:dest", buckets)
 
 
@@ -232,7 +234,7 @@ def _find_neighbors(source: View, rule: Rule, changed: list[int]) -> Iterator[in
 def _aggregate(view: View, rule: Rule, due: list[int]) -> list[Sample]:
     """Aggregate the buckets that contain these times, in ascending order. Empty ones are left out."""
     buckets: list[Sample] = []
-    for starts in view.samples.group_nearby(sorted({*map(rule.bucket_start, due)})):
+    for starts in view.samples.group_nearby([start for start, _ in groupby(sorted(map(rule.bucket_start, due)))]):
         span = max(rule.first_ms, starts[0]), rule.bucket_last(starts[-1])
         query = Query(*span, (rule.aggregator,), rule.bucket_ms, rule.align_ms)
         times, [values] = finish(run(view, query, twa_to_ms=TIME_MAX_MS))

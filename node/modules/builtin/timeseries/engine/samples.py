@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import groupby
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Final
 
 import numpy as np
@@ -19,6 +19,8 @@ _BLOCK_CHUNKS_MAX: Final = 16
 _NEARBY_CHUNKS: Final = 8
 _FIRST: Final = attrgetter("first_ms")
 _LAST: Final = attrgetter("last_ms")
+
+Change = tuple[int, float | None]
 
 
 class Samples:
@@ -118,16 +120,18 @@ class Samples:
         if len(self.times) > self._tail_max:
             self._seal()
 
-    def update(self, changes: Mapping[int, float | None]) -> None:
+    def update(self, changes: Iterable[Change]) -> None:
         """Add, replace or, for None, delete any samples. Those in one chunk are changed together."""
-        times, start = sorted(changes), 0
-        while start < len(times):
-            if (index := self.find_chunk(times[start])) < len(self.chunks):
-                stop = bisect_right(times, self.chunks[index].last_ms)
-                self._update_chunk(index, {each: changes[each] for each in times[start:stop]})
+        # The last change to a time wins. A dict would let clients choose timestamps whose hashes collide.
+        ordered = [[*same][-1] for _, same in groupby(sorted(changes, key=itemgetter(0)), itemgetter(0))]
+        start = 0
+        while start < len(ordered):
+            if (index := self.find_chunk(ordered[start][0])) < len(self.chunks):
+                stop = bisect_right(ordered, self.chunks[index].last_ms, key=itemgetter(0))
+                self._update_chunk(index, ordered[start:stop])
                 start = stop
             else:
-                self._update_tail(times[start], changes[times[start]])
+                self._update_tail(*ordered[start])
                 start += 1
 
     def _update_tail(self, time_ms: int, value: float | None) -> None:
@@ -143,14 +147,14 @@ class Samples:
             if len(self.times) > self._tail_max:
                 self._seal()
 
-    def _update_chunk(self, index: int, changes: dict[int, float | None]) -> None:
+    def _update_chunk(self, index: int, changes: list[Change]) -> None:
         times, values = decode([self.chunks[index]])
-        rows = times.searchsorted(changed := np.array([*changes], TIME))
+        rows = times.searchsorted(changed := np.array([time_ms for time_ms, _ in changes], TIME))
         is_kept = np.ones(len(times), bool)
         is_kept[rows[times[rows] == changed]] = False
-        added = {time_ms: value for time_ms, value in changes.items() if value is not None}
-        times = np.concatenate((times[is_kept], np.array([*added], TIME)))
-        values = np.concatenate((values[is_kept], [*added.values()]))
+        added = [change for change in changes if change[1] is not None]
+        times = np.concatenate((times[is_kept], np.array([time_ms for time_ms, _ in added], TIME)))
+        values = np.concatenate((values[is_kept], np.array([value for _, value in added], VALUE)))
         order = times.argsort(kind="stable")
         self.chunks[index : index + 1] = self._encode(times[order], values[order])
 

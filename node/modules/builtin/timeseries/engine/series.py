@@ -157,13 +157,13 @@ class Series:
         samples = self.samples
         return rule.aggregator == "twa" and (not rule.open_ms <= samples.last_ms < time_ms or isnan(samples.values[-1]))
 
-    def put(self, samples: dict[int, float]) -> None:
+    def put(self, samples: list[tuple[int, float]]) -> None:
         """Add or replace samples, and open their buckets. Those that they close stay readable until the next write."""
-        retained_from_ms, last_ms = self.retained_from_ms, max(samples)
+        retained_from_ms, last_ms = self.retained_from_ms, max(time_ms for time_ms, _ in samples)
         if last_ms < retained_from_ms:
             return
         if retained_from_ms:
-            samples = {time_ms: value for time_ms, value in samples.items() if time_ms >= retained_from_ms}
+            samples = [sample for sample in samples if sample[0] >= retained_from_ms]
             self._trim()
         for name, rule in self.rules.items():
             if last_ms > rule.bucket_last(rule.open_ms):
@@ -194,6 +194,6 @@ class Series:
         self.samples.delete(0, self.needed_from_ms - 1)
         kept_for_twa = [*self.samples.scan(0, self._buckets_from_ms - 1)]
         for times, values in kept_for_twa:  # It needs only the numbers.
-            self.samples.update(dict.fromkeys(times[np.isnan(values)].tolist()))
+            self.samples.update((time_ms, None) for time_ms in times[np.isnan(values)].tolist())
         for name, rule in self.rules.items():
             self.rules[name] = rule._replace(writable_from_ms=max(rule.writable_from_ms, self.retained_from_ms))

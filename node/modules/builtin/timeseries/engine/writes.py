@@ -172,7 +172,8 @@ class _Batch:
         self._series = series
         self._event = event
         self._samples: list[Sample] = []
-        self._values: dict[int, float] = {}
+        self._values: dict[bytes, float] = {}
+        """The same by timestamp, as bytes because clients could make the hashes of integers collide."""
         self._last_ms = series.samples.last_ms
         self._last_value = series.samples.values[-1] if series.samples.values else nan
         self._destinations: dict[bytes, Series] | None = None
@@ -183,8 +184,9 @@ class _Batch:
         _check_timestamp(time_ms)
         if 0 < series.settings.retention_ms < self._last_ms - time_ms:
             raise CommandError("TSDB: Timestamp is older than retention")
+        key = time_ms.to_bytes(8)
         if policy != "last":
-            previous = self._values[time_ms] if time_ms in self._values else series.samples.get(time_ms)
+            previous = self._values[key] if key in self._values else series.samples.get(time_ms)
             value = value if previous is None else _resolve_duplicate(policy, previous, value)
         elif self._is_near_last(time_ms, value) and not compaction.find_source(self._context, self._name, series):
             return self._last_ms
@@ -196,7 +198,7 @@ class _Batch:
             if self.position is None:
                 self.position = position
             self._samples.append((time_ms, value))
-            self._values[time_ms] = value
+            self._values[key] = value
         if time_ms >= self._last_ms:
             self._last_ms, self._last_value = time_ms, value
         return time_ms
