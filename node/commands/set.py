@@ -13,8 +13,9 @@ from ..protocol.arguments.multi_key import CardinalityOptions
 from ..protocol.arguments.numbers import INT64_MAX, parse_cursor, parse_integer_between, parse_non_negative
 from ..protocol.arguments.scan_options import ScanOptions, scan_reply
 from ..protocol.errors import CommandError, SyntaxError_
-from ..protocol.reply import ONE, ZERO, array, bulk, bulk_array, integer
+from ..protocol.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
 from ..storage.types.set import operations as sets
+from ._sampling import sample_reply
 
 POP_BATCH_MEMBERS = 1024
 """SPOP with a count is propagated as SREMs of no more members than this."""
@@ -223,9 +224,9 @@ def srandmember(client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     count = parse_integer_between(args[2], -INT64_MAX, INT64_MAX)
     value = sets.lookup_read(db, args[1])
-    if count < 0 and sets.length(value):
-        client.admit_repeats(-count)
-    return bulk_array(sets.sample(db, value, count))
+    if not sets.length(value):
+        return EMPTY_ARRAY
+    return sample_reply(client, count, lambda count: bulk_array(sets.sample(db, value, count)))
 
 
 @command(

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from ..execution.client import Client, Transaction
 from ..execution.command import command, keys
 from ..execution.dispatch.permits import find_permit
 from ..persistence.aof.manager import AppendOnlyFile
 from ..protocol.errors import READONLY, CommandError
-from ..protocol.reply import OK, array
+from ..protocol.reply import LARGE_REPLY_BYTES, OK, array
 from .components import aof_command
 
 _NOT_DURABLE = CommandError("The append-only file is not ready after the promotion. Repeat the write later.")
@@ -39,9 +41,9 @@ def discard(client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transaction) -> list[bytes]:
+def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transaction) -> Iterator[bytes]:
     """Run the queued commands, and journal them as one transaction in place of EXEC."""
-    dispatcher, replies = client.dispatcher, []
+    dispatcher = client.dispatcher
     journal = client.context.journal
     is_admitted, router, was_replica = True, None, journal.frozen
     if transaction.selections:
@@ -50,7 +52,7 @@ def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transa
     try:
         for queued, args in transaction.commands:
             if is_admitted and find_permit(client, args) is not None:
-                replies.append(dispatcher.call(client, queued, args))
+                yield dispatcher.call(client, queued, args)
                 continue
             # The user's rules have changed, or this command may change the node's role or slots for all later ones.
             is_admitted = False
@@ -62,15 +64,14 @@ def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transa
             if denial is None and queued.may_write and journal.frozen is not was_replica:
                 denial = READONLY if journal.frozen else _NOT_DURABLE if append_only.is_failing_to_sync else None
             if denial is None:
-                replies.append(dispatcher.call(client, queued, args))
+                yield dispatcher.call(client, queued, args)
                 if queued.group == "cluster" and "admin" in queued.flags:
                     router = dispatcher.router
             else:
                 dispatcher.count_error(denial.code)
-                replies.append(denial.encode())
+                yield denial.encode()
     finally:
         journal.commit()
-    return replies
 
 
 @aof_command("exec", arity=1, flags="noscript loading stale skip_slowlog", since="1.2.0", group="transactions")
@@ -83,6 +84,7 @@ def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> byt
     transaction = client.transaction
     if transaction is None:
         raise CommandError("EXEC without MULTI")
+    replies, size_bytes, limits = [], 0, client.dispatcher.output_limits
     try:
         if transaction.aborted:
             raise CommandError("Transaction discarded because of previous errors.", "EXECABORT")
@@ -90,9 +92,20 @@ def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> byt
             if client.watch.failed_or_expired():
                 return client.resp.null_array
             client.drop_watches()
-        return array(_run_queued(append_only, client, transaction))
+        for reply in _run_queued(append_only, client, transaction):
+            if (size_bytes := size_bytes + len(reply)) < LARGE_REPLY_BYTES or size_bytes <= limits.reply_max_bytes(
+                client
+            ):
+                replies.append(reply)
+            else:
+                transaction.exceeds_output_limit = True
     finally:
         client.end_transaction()
+    if not transaction.exceeds_output_limit:
+        return array(replies)
+    if client.connection is not None:
+        limits.disconnect(client.connection)
+    raise CommandError("the transaction has run, but its reply exceeds the output buffer limit")
 
 
 @command("watch", arity=-2, flags="noscript loading stale fast allow_busy", keys=keys("RO"), since="2.2.0",

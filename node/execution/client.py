@@ -9,8 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from ..protocol.errors import CommandError
-from ..protocol.reply import EMPTY_BULK, NO_REPLY, QUEUED, RESP2, Resp2
+from ..protocol.reply import LARGE_REPLY_BYTES, NO_REPLY, QUEUED, RESP2, Resp2
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.watch import Watch
 
@@ -62,9 +61,6 @@ CLIENT_SCOPED: A gateway has restricted the current batch to certain slots, so k
 CLIENT_RECEIVES_PUSHES: May get messages between its replies, which must stay in order.
 """
 
-REPEATS_MAX = 16 << 20
-"""The largest count accepted by HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. Larger replies could exhaust memory."""
-
 
 class Transaction:
     """The commands queued by MULTI.
@@ -76,15 +72,24 @@ class Transaction:
         selections: The database that each valid SELECT switches to, by its position in `commands`.
         aborted: Whether a command was rejected, so that EXEC will fail.
         input_bytes: What the C extension has read since MULTI. It checks no limit while that is little.
+        exceeds_output_limit: Whether the client must be disconnected, once EXEC has run all the commands.
     """
 
-    __slots__ = ("_measured", "aborted", "commands", "first_database", "input_bytes", "selections")
+    __slots__ = (
+        "_measured",
+        "aborted",
+        "commands",
+        "exceeds_output_limit",
+        "first_database",
+        "input_bytes",
+        "selections",
+    )
 
     def __init__(self, database: Database) -> None:
         self.first_database = database
         self.selections: dict[int, Database] = {}
         self.commands: list[tuple[Command, list[bytes]]] = []
-        self.aborted = False
+        self.aborted = self.exceeds_output_limit = False
         self.input_bytes = 0
         self._measured = (0, 0)
 
@@ -335,15 +340,13 @@ class Client:
         """Whether a command may block: not in EXEC, a script or a replicated stream."""
         return self.transaction is None and not self.flags & (CLIENT_TRUSTED | CLIENT_SCRIPT)
 
-    def admit_repeats(self, count: int) -> None:
-        """Raise `CommandError` if a reply of `count` random elements would be too large to build.
+    def admit_reply(self, size_bytes: int) -> None:
+        """Raise `CommandError` if a reply of this size is too large.
 
-        As in Redis, a client is disconnected if that reply would exceed its hard limit.
+        The encoders do this for reads. A write whose reply can repeat stored data calls it before changing anything.
         """
-        if count > REPEATS_MAX:
-            if self.connection is not None:
-                self.connection.hooks.check_output(self.connection, count * len(EMPTY_BULK))
-            raise CommandError("value is out of range")
+        if size_bytes >= LARGE_REPLY_BYTES:
+            self.dispatcher.output_limits.admit_reply(self, size_bytes)
 
     def propagate_as(self, *commands: list[bytes]) -> None:
         """Journal `commands` in place of the running command, or nothing if there are none.

@@ -268,6 +268,11 @@ class Command:
         return self.is_write or (self.may_write and self.reads_keys)
 
     @property
+    def is_interruptible(self) -> bool:
+        """Whether it only reads, so that it can stop at any point."""
+        return (self.reads_keys and not self.may_write) or self.name.startswith("command|")
+
+    @property
     def is_data_command(self) -> bool:
         """Whether it works on data, as opposed to the server, the cluster or the connection."""
         return self.is_write or self.group not in ("cluster", "connection", "server")

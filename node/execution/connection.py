@@ -82,8 +82,8 @@ class ConnectionHooks(NamedTuple):
 
     on_large_request: Callable[[Client, list[list[bytes]]], None]
     """More of a large request has arrived. If it is complete, it is the first of the commands."""
-    check_output: Callable[[Connection, int], None]
-    """Applies the memory limits to output that the client has not read, plus a number of bytes to come."""
+    check_output: Callable[[Connection], None]
+    """Applies the memory limits to output that the client has not read."""
     on_tls_failure: Callable[[str, str, bytes], None]
     on_close: Callable[[Client], None]
 
@@ -408,7 +408,7 @@ class Connection:
         if not self.writing:
             self.writing = True
             self._watch()
-        self.hooks.check_output(self, 0)
+        self.hooks.check_output(self)
 
     def _send_messages(self) -> bool:
         """Send queued messages for at most one time slice. Return whether all were sent."""
@@ -426,7 +426,7 @@ class Connection:
                 break
         if messages:
             self.send_later()
-            self.hooks.check_output(self, 0)
+            self.hooks.check_output(self)
         return not messages
 
     def _watch(self) -> None:
@@ -459,7 +459,7 @@ class Connection:
         elif self.writing or self.held_bytes > limit_bytes:
             self.writing, self.is_throttled = False, self.held_bytes > limit_bytes
             self._watch()
-            self.hooks.check_output(self, 0)
+            self.hooks.check_output(self)
         return size
 
     def release(self, size: int) -> bool:

@@ -14,6 +14,7 @@ from .command import Command
 if TYPE_CHECKING:
     from .blocking import Blocking
     from .client import BlockedState, Client
+    from .output_limits import OutputLimits
 
 
 class Executor(Protocol):
@@ -21,6 +22,7 @@ class Executor(Protocol):
 
     blocking: Blocking
     caller: Client | None
+    output_limits: OutputLimits
     router: Router | None
 
     def check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None: ...

@@ -2,23 +2,32 @@
 
 Clients are checked after each partial send and ten times a second. If the `normal` class has a hard limit, replies are
 also checked before sending, so an oversized one is never sent even to a fast reader.
+
+A large reply is checked while it is being built. A read stops at the limit. A write or a transaction is never stopped:
+it finishes, and its reply is dropped.
 """
 
 from __future__ import annotations
 
 import logging
+import sys
 from typing import TYPE_CHECKING
 
 from ..config.config import Config
 from ..host.allocated import Allocated
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
-from .client import CLIENT_MONITOR, CLIENT_REPLICA, Client
+from ..protocol.errors import CommandError
+from .client import CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRUSTED, Client
 
 if TYPE_CHECKING:
     from .connection import Connection
 
 log = logging.getLogger("pyredis")
+
+IMPLICIT_LIMIT_MIN_BYTES = 64 << 20
+IMPLICIT_LIMIT_MAX_BYTES = 1 << 30
+"""Without a hard limit, a client's output may reach `maxmemory`, within these bounds."""
 
 
 class OutputLimits:
@@ -57,8 +66,30 @@ class OutputLimits:
             self._next_bytes = allocated.latest() + hard_bytes
         self._next_bytes = min(self._next_bytes, allocated.latest() + hard_bytes)
 
-    def check(self, connection: Connection, coming_bytes: int = 0) -> None:
-        """Close the connection if its output, plus `coming_bytes`, violates the hard or the soft limit."""
+    def _implicit_limit_bytes(self) -> int:
+        highest = max(IMPLICIT_LIMIT_MAX_BYTES, 2 * self._config.proto_max_bulk_len)
+        return int(min(highest, max(IMPLICIT_LIMIT_MIN_BYTES, self._config.maxmemory or highest)))
+
+    def reply_max_bytes(self, client: Client) -> int:
+        """Return the size of the largest reply that a client can get."""
+        if client.flags & CLIENT_TRUSTED:
+            return sys.maxsize
+        if client.script is not None:
+            return int(self._config.lua_memory_max)
+        kind = "normal" if client.connection is None else client.connection.kind
+        hard_bytes = 0 if client.called_from else self._config.client_output_buffer_limit[kind].hard_bytes
+        return hard_bytes or self._implicit_limit_bytes()
+
+    def admit_reply(self, client: Client, size_bytes: int) -> None:
+        """Raise CommandError if a reply is too large. As in Redis, a configured limit also disconnects the client."""
+        if size_bytes > (limit_bytes := self.reply_max_bytes(client)):
+            connection = client.connection
+            if connection is not None and self._config.client_output_buffer_limit[connection.kind].hard_bytes:
+                self.disconnect(connection)
+            raise CommandError(f"the reply would be larger than {limit_bytes} bytes: request less data at a time")
+
+    def check(self, connection: Connection, coming_bytes: int = 0) -> bool:
+        """Close the connection and return False if its output, plus `coming_bytes`, violates a limit."""
         limits = self._config.client_output_buffer_limit
         limit = limits[connection.kind]
         if connection.client.flags & CLIENT_MONITOR and not (limit.hard_bytes or limit.soft_bytes):
@@ -70,6 +101,8 @@ class OutputLimits:
             # A limit below the backlog size would disconnect replicas that the backlog can still serve.
             if size <= self._config.repl_backlog_size:
                 hard_bytes = soft_bytes = 0
+        elif not hard_bytes and size > IMPLICIT_LIMIT_MIN_BYTES:
+            hard_bytes = self._implicit_limit_bytes()
         now_ms = self._reactor.clock.monotonic_ms
         if soft_bytes and size > soft_bytes:
             connection.over_soft_since_ms = connection.over_soft_since_ms or now_ms
@@ -77,6 +110,17 @@ class OutputLimits:
             connection.over_soft_since_ms = 0
         too_long = connection.over_soft_since_ms and now_ms - connection.over_soft_since_ms > limit.soft_seconds * 1000
         if (hard_bytes and size > hard_bytes) or too_long:
+            self.disconnect(connection)
+            return False
+        return True
+
+    def disconnect(self, connection: Connection) -> None:
+        """Close a connection that has exceeded a limit. During EXEC, which needs the client's state, only mark it."""
+        client = connection.client
+        client.pushed.clear()
+        if client.running and client.transaction is not None:
+            client.transaction.exceeds_output_limit = True
+        elif not connection.closed:
             self._stats.output_limit_disconnections += 1
-            log.warning("Client id=%d closed for overcoming of output buffer limits.", connection.client.id)
+            log.warning("Client id=%d closed for overcoming of output buffer limits.", client.id)
             connection.close("output buffer limit")

@@ -12,7 +12,7 @@ from ..execution.interfaces import Reason
 from ..execution.scope import served_slots, serves_database
 from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError
-from ..protocol.reply import RESP3
+from ..protocol.reply import RESP3, check_size
 from .linked_keys import find_linked
 from .replies import EncodedReply, decode_reply, encode_reply, encode_text
 from .services import Services
@@ -38,13 +38,14 @@ class Context:
     A command receives it if its first parameter has this type.
     """
 
-    __slots__ = ("_args", "_call_number", "_caller", "_services")
+    __slots__ = ("_args", "_call_number", "_caller", "_encoded_bytes", "_services")
 
     def __init__(self, services: Services, caller: Client, args: list[bytes]) -> None:
         self._services = services
         self._caller = caller
         self._args = args
         self._call_number = caller.module_calls
+        self._encoded_bytes = 0
 
     @property
     def protocol(self) -> int:
@@ -162,7 +163,10 @@ class Context:
 
     def encode(self, value: object) -> EncodedReply:
         """Encode a part of the reply now, so that a long reply can be built in steps."""
-        return EncodedReply(encode_reply(value, self._caller.resp))
+        part = EncodedReply(encode_reply(value, self._caller.resp))
+        self._encoded_bytes += len(part)
+        check_size(self._encoded_bytes)
+        return part
 
     def start_task(self, task: Task) -> None:
         """Advance a generator between commands until it ends. It must not use the context, or change stored data.

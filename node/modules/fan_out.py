@@ -23,7 +23,7 @@ from ..execution.command import Command
 from ..execution.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
 from ..host.system import HOST
 from ..protocol.errors import READONLY, CommandError
-from ..protocol.reply import NO_REPLY, bulk_array
+from ..protocol.reply import NO_REPLY, encode_message
 from ..storage.keyspace import metadata
 from ..storage.keyspace.metadata import Changes, Metadata
 from . import shard_functions
@@ -438,7 +438,7 @@ class _Execution:
         """Keep a late reply out of the client's cache: an invalidation of its keys may have overtaken it."""
         tracked, args = self._client.tracking, self._context._args
         if tracked is not None and (keys := [args[position] for position in self._command.key_positions(args)]):
-            self._context._services.tracking.invalidate(tracked, bulk_array(keys))
+            self._context._services.tracking.invalidate(tracked, encode_message(keys))
 
     def give_up(self, client: Client) -> bytes:
         return client.dispatcher.fail(self._command, self._context.explain_failure())

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any, Final
 
 import hiredis
 
 from ..protocol.errors import CommandError
-from ..protocol.reply import Resp2, array, bulk, integer, simple
+from ..protocol.reply import LARGE_REPLY_BYTES, Resp2, array, bulk, check_size, integer, simple
 
 _INT64_LIMIT: Final = 1 << 63
 
@@ -44,17 +44,26 @@ def _encode_integer(value: int, resp: Resp2) -> bytes:
     return integer(value) if -_INT64_LIMIT <= value < _INT64_LIMIT else resp.big_number(b"%d" % value)
 
 
+def _encode_each(values: Iterable[Any], resp: Resp2) -> list[bytes]:
+    """This is `collect`, inlined because it runs for most replies."""
+    parts, size_bytes = [], 0
+    for each in values:
+        parts.append(part := bulk(each) if type(each) is bytes else encode_reply(each, resp))
+        if (size_bytes := size_bytes + len(part)) >= LARGE_REPLY_BYTES:
+            check_size(size_bytes)
+    return parts
+
+
 def _encode_array(values: Any, resp: Resp2) -> bytes:
-    return array([bulk(each) if type(each) is bytes else encode_reply(each, resp) for each in values])
+    return array(_encode_each(values, resp))
 
 
 def _encode_map(values: Any, resp: Resp2) -> bytes:
-    parts = chain.from_iterable(values.items())
-    return resp.map([bulk(each) if type(each) is bytes else encode_reply(each, resp) for each in parts])
+    return resp.map(_encode_each(chain.from_iterable(values.items()), resp))
 
 
 def _encode_set(values: Any, resp: Resp2) -> bytes:
-    return resp.set([encode_reply(each, resp) for each in values])
+    return resp.set(_encode_each(values, resp))
 
 
 _ENCODERS: Final[dict[type, Callable[[Any, Resp2], bytes]]] = {

@@ -1,11 +1,17 @@
 """Reply encoding, with one function for each RESP type. Command handlers return the encoded bytes.
 
 Types that differ between RESP2 and RESP3 are methods of `Resp2` and `Resp3`, available as `client.resp`.
+
+The encoders measure a large reply before they allocate it. During a read command, they raise `CommandError` if it
+exceeds the client's limit (see `execution.output_limits`). Anything else that a read can cause, such as a journal
+entry or a notification, must therefore be encoded with `encode_message` or `Resp2.push`, which have no limit.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Protocol
+from weakref import WeakSet
 
 from ..native.binding import overridden_in_c
 from .doubles import format_double
@@ -22,6 +28,43 @@ EMPTY_ARRAY = b"*0\r\n"
 NO_REPLY = b""
 """Send nothing now, because the client is blocked or the command replies by other means."""
 
+LARGE_REPLY_BYTES = 64 << 10
+"""Smaller replies are built without consulting a limit."""
+
+
+class ReplyLimiter(Protocol):
+    """Knows which command a node is running."""
+
+    def check_running_reply(self, size_bytes: int) -> None:
+        """Raise `CommandError` if that command must stop rather than build a reply of this size."""
+
+
+limiters: WeakSet[ReplyLimiter] = WeakSet()
+"""One for each node in this process."""
+
+
+def check_size(size_bytes: int) -> None:
+    """Raise `CommandError` if a read command may not build a reply of this size. The C encoders call this too."""
+    if size_bytes >= LARGE_REPLY_BYTES:
+        for limiter in limiters:
+            limiter.check_running_reply(size_bytes)
+
+
+def collect(parts: Iterable[bytes]) -> list[bytes]:
+    """List the encoded parts of a reply, and stop producing them at the limit. Use it if parts can repeat data."""
+    found, size_bytes = [], 0
+    for part in parts:
+        found.append(part)
+        if (size_bytes := size_bytes + len(part)) >= LARGE_REPLY_BYTES:
+            check_size(size_bytes)
+    return found
+
+
+@overridden_in_c("encode_message")
+def encode_message(words: Sequence[bytes | bytearray]) -> bytes:
+    """Encode an array of bulk strings that is not a reply, such as a request or a published message."""
+    return b"*%d\r\n%b" % (len(words), b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words]))
+
 
 @overridden_in_c("integer")
 def integer(value: int) -> bytes:
@@ -32,6 +75,8 @@ def integer(value: int) -> bytes:
 @overridden_in_c("bulk")
 def bulk(value: bytes | bytearray) -> bytes:
     """Encode a bulk string."""
+    if len(value) >= LARGE_REPLY_BYTES:
+        check_size(len(value))
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
@@ -43,24 +88,27 @@ def simple(string: bytes) -> bytes:
 @overridden_in_c("reply_array")
 def array(items: Sequence[bytes]) -> bytes:
     """Encode an array of already encoded replies."""
+    check_size(sum(map(len, items)))
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
 @overridden_in_c("bulk_array")
 def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
     """Encode an array of bulk strings. Use `Resp2.bulks` if it may contain nulls."""
-    return array([bulk(value) for value in values])
+    check_size(sum(map(len, values)) + len(values) * len(EMPTY_BULK))
+    return encode_message(values)
 
 
 @overridden_in_c("nullable_array")
 def nullable_array(values: Sequence[object], null: bytes) -> bytes:
     """Encode an array of bulk strings, with `null` for each value that is not a string."""
-    return array([bulk(value) if isinstance(value, bytes | bytearray) else null for value in values])
+    return array(collect(bulk(value) if isinstance(value, bytes | bytearray) else null for value in values))
 
 
 @overridden_in_c("scored_array")
 def scored_array(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes:
     """Encode an array of alternating members and scores or, if `nested`, of [member, score] pairs."""
+    check_size(sum(map(len, members)))
     resp = RESP3 if is_resp3 else RESP2
     pairs = [(bulk(member), resp.double(score)) for member, score in zip(members, scores, strict=True)]
     return array([array(pair) for pair in pairs] if nested else [item for pair in pairs for item in pair])
@@ -107,7 +155,7 @@ class Resp2:
 
     def push(self, items: Sequence[bytes]) -> bytes:
         """Encode an out-of-band message of already encoded elements."""
-        return array(items)
+        return b"*%d\r\n%b" % (len(items), b"".join(items))
 
     def double(self, value: float) -> bytes:
         """Encode a double."""

@@ -138,7 +138,7 @@ class Server(KeyspaceHooks, ABC):
         config.on_change("proto-max-bulk-len", self._limit_requests)
 
         # Command execution
-        self.dispatcher = dispatcher = Dispatcher(context, reactor, users, self)
+        self.dispatcher = dispatcher = Dispatcher(context, reactor, users, self.output_limits, self)
         self.blocking = dispatcher.blocking
         self.faults = Faults(context, self.blocking)
         self.latency = LatencyMonitor(config, clock)
@@ -237,8 +237,8 @@ class Server(KeyspaceHooks, ABC):
             self.observation.on_large_request(client, commands[0])
         self.client_eviction.on_large_request(client, commands)
 
-    def _check_output(self, connection: Connection, coming_bytes: int) -> None:
-        self.output_limits.check(connection, coming_bytes)
+    def _check_output(self, connection: Connection) -> None:
+        self.output_limits.check(connection)
         self.client_eviction.check_limit()
 
     def _check_clients(self) -> None:

@@ -247,6 +247,9 @@ class Frontend:
             batch.replies += replies
             self.hold_pushes()  # An invalidation must not overtake the value that it invalidates.
 
+    def on_partial_replies(self, size_bytes: int) -> None:
+        self._gateway.dispatcher.output_limits.check(self._connection, size_bytes)
+
     def on_frame(self, upstream: Upstream, kind: bytes, payload: bytes) -> None:
         match kind:
             case Frame.PUSH:

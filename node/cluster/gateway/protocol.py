@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
-from ...protocol.reply import bulk_array
+from ...protocol.reply import encode_message
 
 Args = list[bytes]
 
@@ -77,6 +77,11 @@ class FrameParser:
         self._buffer = bytearray()
         self._searched = 0
 
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of what has arrived since the last frame."""
+        return len(self._buffer)
+
     def feed(self, data: bytes) -> list[tuple[bytes, bytes, bytes]]:
         """Return (replies, kind, payload) for each frame that is now complete. O(len(data)), amortized."""
         buffer = self._buffer
@@ -108,7 +113,7 @@ class Handshake:
 
     def __init__(self, node_login: tuple[bytes, bytes] | None, command: Args) -> None:
         commands = [command] if node_login is None else [[b"AUTH", *node_login], command]
-        self.request = b"".join(map(bulk_array, commands))
+        self.request = b"".join(map(encode_message, commands))
         self._expected = len(commands)
         self._received = b""
 

@@ -10,14 +10,14 @@ from pyredis_cluster.gossip.model import slot_set
 
 from ...networking.outgoing import Address, Connector, DisconnectReason
 from ...protocol.errors import as_text
-from ...protocol.reply import bulk_array
+from ...protocol.reply import LARGE_REPLY_BYTES, encode_message
 from .effects import Batch, Outcome
 from .protocol import Args, Frame, FrameParser, Handshake, Rejection, control
 
 UNSENT_MAX_BYTES: Final = 64 << 20
 """The connection is dropped if the node leaves this much unread. A single batch may be larger."""
 
-_END: Final = bulk_array(control(b"END"))
+_END: Final = encode_message(control(b"END"))
 
 
 class UpstreamOwner(Protocol):
@@ -28,6 +28,9 @@ class UpstreamOwner(Protocol):
 
     def on_replies(self, batch: Batch, replies: bytes) -> None:
         """Handle one or more complete replies."""
+
+    def on_partial_replies(self, size_bytes: int) -> None:
+        """Apply the output limits to the replies of an unfinished batch."""
 
     def on_frame(self, upstream: Upstream, kind: bytes, payload: bytes) -> None:
         """Handle a frame that does not end a batch."""
@@ -81,11 +84,11 @@ class Upstream:
         self.batch = batch
         if self._parser is not None:
             batch.outcome = Outcome.UNKNOWN
-            self._socket.send(b"".join([*map(bulk_array, batch.commands), _END]))
+            self._socket.send(b"".join([*map(encode_message, batch.commands), _END]))
 
     def send_controls(self, controls: list[Args]) -> None:
         """Send control commands between two batches."""
-        self._socket.send(b"".join(map(bulk_array, controls)))
+        self._socket.send(b"".join(map(encode_message, controls)))
 
     def close(self) -> None:
         """Close the connection without notifying the owner."""
@@ -124,6 +127,8 @@ class Upstream:
                     self._end_batch(kind, payload)
             else:
                 self._owner.on_frame(self, kind, payload)
+        if self._parser.buffered_bytes >= LARGE_REPLY_BYTES and self._socket.connected:
+            self._owner.on_partial_replies(self._parser.buffered_bytes)
 
     def _finish_handshake(self, reply: bytes) -> None:
         if reply.startswith(b"+"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import locale
 from collections.abc import Sequence
+from struct import Struct
 from typing import Any
 
 from pyredis_cluster.gossip.model.slots import hash_tag
@@ -21,6 +22,7 @@ from ...storage.types.hash import operations as hashes
 from ...storage.types.list import operations as lists
 from ...storage.types.rewrite import batched_commands
 
+_DOUBLE = Struct("d")
 _ELEMENT_PATTERN = b"#"
 """The GET pattern for the element itself."""
 
@@ -99,10 +101,13 @@ def sort(client: Client, args: list[bytes]) -> bytes:
     """  # noqa: E501
     options = SortOptions.parse(args, 2)
     found = _run_sort(client, args, options, storing=options.store is not None)
+    size_bytes = sum(map(len, filter(None, found))) if options.get else 0
     if options.store is None:
+        client.admit_reply(size_bytes)
         return client.resp.bulks(found)
     db = client.db
     if found:
+        client.dispatcher.admit_growth(client, size_bytes, size_bytes)
         elements = [b"" if element is None else bytes(element) for element in found]
         lists.store(db, options.store, elements)
         if options.has_unordered_ties:
@@ -154,8 +159,9 @@ def _run_sort(
         elements = elements_of(value, part, options.descending)
     if not options.get:
         return elements
-    columns = [_lookup_pattern(client.db, pattern, elements) for pattern in options.get]
-    return [found for row in zip(*columns, strict=True) for found in row]
+    client.admit_reply(len(elements) * len(options.get) * len(client.resp.null))
+    columns = {pattern: _lookup_pattern(client.db, pattern, elements) for pattern in dict.fromkeys(options.get)}
+    return [found for row in zip(*map(columns.__getitem__, options.get), strict=True) for found in row]
 
 
 def _check_permission(client: Client, args: list[bytes], options: _Options) -> None:
@@ -203,7 +209,7 @@ def _lookup_pattern(db: Database, pattern: bytes, elements: list[bytes]) -> Sequ
     after, arrow, field = after.partition(b"->")
     if not field:
         after += arrow
-    names = [before + element + after for element in elements]
+    names = (before + element + after for element in elements)
     if field:
         return [hashes.get_if_hash(db, name, field) for name in names]
     return [value if isinstance(value, (bytes, bytearray)) else None for value in map(db.lookup_read, names)]
@@ -234,10 +240,10 @@ def _collation_key(string: bytes | bytearray) -> str:
 
 def _sort_numerically(elements: list[bytes], keys: Sequence[bytes | bytearray | None], descending: bool) -> list[bytes]:
     weights: list[Any] = [0.0 if key is None else parse_short_float(key) or float_or_none(key) for key in keys]
-    distinct = set(weights)
-    if None in distinct:
+    if None in weights:
         raise CommandError("One or more scores can't be converted into double")
     weight_of = dict(zip(elements, weights, strict=True))
+    distinct = {_DOUBLE.pack(weight + 0.0) for weight in weights}  # A client could make the hashes of floats collide.
     if len(distinct) < len(weight_of):  # Break the ties first. Two stable sorts are faster than one of pairs.
         elements = sorted(elements, reverse=descending)
     return sorted(elements, key=weight_of.__getitem__, reverse=descending)

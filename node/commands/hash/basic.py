@@ -23,9 +23,10 @@ from ...protocol.arguments.numbers import (
 from ...protocol.arguments.options import flag
 from ...protocol.arguments.scan_options import ScanOptions, scan_reply
 from ...protocol.errors import CommandError, NotFloatError, SyntaxError_
-from ...protocol.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
+from ...protocol.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, collect, integer
 from ...storage.types.hash import operations as hashes
 from ...storage.types.hash.value import KEEP_TTL, NO_TTL
+from .._sampling import sample_reply
 
 
 @command("hset", arity=-4, flags="write denyoom fast", keys=key("RW update"), since="2.0.0", group="hash")
@@ -313,10 +314,13 @@ def hrandfield(client: Client, args: list[bytes]) -> bytes:
     value = hashes.lookup_read(db, name)
     if not hashes.length(value) or count == 0:
         return EMPTY_ARRAY
-    client.admit_repeats(-count)
-    pairs = hashes.sample(db, name, count, value)
-    if not with_values:
-        return bulk_array(pairs[::2])
-    if client.resp.version == 2:
-        return bulk_array(pairs)
-    return array([bulk_array(pairs[at : at + 2]) for at in range(0, len(pairs), 2)])
+
+    def encode_sample(count: int) -> bytes:
+        pairs = hashes.sample(db, name, count, value)
+        if not with_values:
+            return bulk_array(pairs[::2])
+        if client.resp.version == 2:
+            return bulk_array(pairs)
+        return array(collect(bulk_array(pairs[at : at + 2]) for at in range(0, len(pairs), 2)))
+
+    return sample_reply(client, count, encode_sample)

@@ -370,6 +370,8 @@ def hgetex(client: Client, args: list[bytes]) -> bytes:
     if when_ms is not None and client.db.has_passed(when_ms):
         return _get_and_delete(client, name, fields, value)
     strings = hashes.get_many(client.db, name, fields, value)
+    if len(strings) > 1:
+        client.admit_reply(sum(map(len, filter(None, strings))))
     if when_ms is not None:
         existing = [fields[at] for at, string in enumerate(strings) if string is not None]
         _expire_fields(client, name, existing, when_ms, value)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from ...execution.acl.categories import acl_categories
 from ...execution.client import Client
 from ...execution.command import Command, CommandTable, command, subcommands_of
-from ...protocol.arguments.glob import matches
+from ...protocol.arguments.glob import matcher
 from ...protocol.errors import CommandError, SyntaxError_
-from ...protocol.reply import array, bulk, bulk_array, integer
+from ...protocol.reply import array, bulk, bulk_array, collect, integer
 from ..docs import container_help, docs_entry, info_entry, key_flags
 
 FLAGS = "loading stale"
@@ -62,7 +62,8 @@ def command_info(client: Client, args: list[bytes]) -> bytes:
     if len(args) == 2:
         return command_(client, args)
     found = [_lookup(client.context.table, name) for name in args[2:]]
-    return array([client.resp.null_array if each is None else info_entry(client.resp, each) for each in found])
+    entries = {each: client.resp.null_array if each is None else info_entry(client.resp, each) for each in {*found}}
+    return array(collect(entries[each] for each in found))
 
 
 @command("command|docs", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
@@ -74,8 +75,8 @@ def command_docs(client: Client, args: list[bytes]) -> bytes:
     """
     table = client.context.table
     found = [_lookup(table, name) for name in args[2:]] if len(args) > 2 else _all_commands(client)
-    entries = [(bulk(each.name.encode()), docs_entry(client.resp, each)) for each in found if each is not None]
-    return client.resp.map([part for entry in entries for part in entry])
+    entries = {each: (bulk(each.name.encode()), docs_entry(client.resp, each)) for each in {*found} if each is not None}
+    return client.resp.map(collect(part for each in found if each is not None for part in entries[each]))
 
 
 @command("command|list", arity=-2, flags=FLAGS, since="7.0.0", group=GROUP, categories=CATEGORY, tips=UNORDERED_TIPS)
@@ -98,7 +99,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
                 not kind
                 or (kind == b"module" and each.module and each.module.lower().encode() == value.lower())
                 or (kind == b"aclcat" and value.lower().decode("utf-8", "replace") in acl_categories(each))
-                or (kind == b"pattern" and matches(value, name, nocase=True))
+                or (kind == b"pattern" and matcher(value, nocase=True)(name))
             ):
                 names.append(name)
     return bulk_array(names)

@@ -15,6 +15,7 @@ from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import EMPTY_ARRAY, array, bulk, bulk_array, integer, scored_array
 from ...storage.types.sorted_set import operations as sorted_sets
 from ...storage.types.sorted_set.value import Pairs
+from .._sampling import sample_reply
 
 
 def pairs_reply(client: Client, members: list[bytes], scores: list[float]) -> bytes:
@@ -271,8 +272,11 @@ def zrandmember(client: Client, args: list[bytes]) -> bytes:
     zset = sorted_sets.lookup_read(client.db, args[1])
     if not sorted_sets.length(zset):
         return EMPTY_ARRAY
-    client.admit_repeats(-count)
-    members = sorted_sets.sample(client.db, zset, count)
-    if with_scores:
-        return pairs_reply(client, members, [cast(float, sorted_sets.score_of(zset, member)) for member in members])
-    return bulk_array(members)
+
+    def encode_sample(count: int) -> bytes:
+        members = sorted_sets.sample(client.db, zset, count)
+        if with_scores:
+            return pairs_reply(client, members, [cast(float, sorted_sets.score_of(zset, member)) for member in members])
+        return bulk_array(members)
+
+    return sample_reply(client, count, encode_sample)

@@ -6,6 +6,7 @@ Each claimed entry is propagated as its own XCLAIM with the resulting state.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Final
 
 from ...execution.client import CLIENT_TRUSTED, Client
@@ -13,7 +14,8 @@ from ...execution.command import command, key
 from ...protocol.arguments.numbers import INT64_MAX, INT_MAX, parse_integer, parse_integer_between
 from ...protocol.arguments.options import Options, as_given, flag, option
 from ...protocol.errors import CommandError, as_text
-from ...protocol.reply import array, bulk, bulk_array, integer
+from ...protocol.reply import EMPTY_BULK, array, bulk, bulk_array, integer
+from ...storage.int_dict import IntDict
 from ...storage.journal.optional import wrap_optional
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import Entry
@@ -27,9 +29,10 @@ from ...storage.types.stream.ids import (
     parse_ids,
     parse_start,
 )
+from ...storage.types.stream.value import Stream
 from .delete import batch_ids
 from .groups import require_group
-from .read import create_consumer, setid_command, with_new_consumer
+from .read import check_repeated_names, create_consumer, setid_command, with_new_consumer
 
 AUTOCLAIM_DEFAULT_COUNT: Final = 100
 ATTEMPTS_PER_CLAIM: Final = 10
@@ -101,6 +104,14 @@ class _Claims:
         return bulk_array([*map(format_id, self._ids)]) if just_ids else format_entries(self._ids, self._entries)
 
 
+def _lookup_entries(stream: Stream, ids: list[int]) -> list[Entry | None]:
+    """Return the entry of each ID. Repeated IDs share one copy, and each block is decoded once."""
+    if len(ids) == 1:
+        return [stream.get(ids[0])]
+    entries = IntDict((entry_id, stream.get(entry_id)) for entry_id, _ in groupby(sorted(ids)))
+    return [entries[entry_id] for entry_id in ids]
+
+
 class _ClaimOptions(Options):
     force: bool = flag("FORCE")
     just_ids: bool = flag("JUSTID")
@@ -144,6 +155,10 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
         ids.append(entry_id)
         at += 1
     options = _ClaimOptions.parse(args, at) if at < len(args) else _ClaimOptions()
+    check_repeated_names(client, sum(map(len, args[1:4])), len(ids))
+    entries = _lookup_entries(stream, ids)
+    if len(ids) > 1 and not options.just_ids:
+        client.admit_reply(sum(sum(map(len, entry)) + len(entry) * len(EMPTY_BULK) for entry in entries if entry))
     now_ms = client.clock.unix_ms
     when_ms = options.time_ms
     if options.idle_ms is not None:
@@ -160,8 +175,8 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
     elif moved:
         group.last_id = options.last_id
     claims = _Claims(client, args, group, min_idle_ms, when_ms if is_replayed else now_ms)
-    for entry_id in ids:
-        if (entry := stream.get(entry_id)) is None:
+    for entry_id, entry in zip(ids, entries, strict=True):
+        if entry is None:
             claims.drop(entry_id)
         elif options.force or entry_id in group.pending:
             claims.claim(entry_id, entry, when_ms, options.just_ids, options.deliveries)
@@ -202,6 +217,7 @@ def xautoclaim(client: Client, args: list[bytes]) -> bytes:
     options = _AutoClaimOptions.parse(args, 6)
     now_ms = client.clock.unix_ms
     stream, group = require_group(streams.lookup_read(client.db, args[1]), args)
+    check_repeated_names(client, sum(map(len, args[1:4])), min(options.count, len(group)))
     claims = _Claims(client, args, group, min_idle_ms, now_ms)
     deleted: list[bytes] = []
     next_id = 0

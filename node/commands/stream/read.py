@@ -5,14 +5,15 @@ XREADGROUP is propagated as its effects: an XCLAIM for each entry that became pe
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from ...execution.client import Client
+from ...execution.client import CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text
-from ...protocol.reply import NO_REPLY, array, bulk, integer
+from ...protocol.reply import NO_REPLY, array, bulk, check_size, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX, Entry
 from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group, saturate
@@ -31,6 +32,21 @@ _ARGUMENT_COUNTS = {b"BLOCK": 1, b"CLAIM": 1, b"COUNT": 1, b"GROUP": 2, b"NOACK"
 
 CLAIMS_INTERVAL_MIN_MS: Final = 10
 """The minimum interval at which a client blocked with CLAIM checks for idle entries."""
+
+STREAM_REPEATS_MAX: Final = 4
+"""XREADGROUP cannot stop at the output limit, so its reply must be in proportion to the streams."""
+
+SHORT_NAMES_MAX_BYTES: Final = 1024
+REPEATED_NAMES_MAX_BYTES: Final = 16 << 20
+
+
+def check_repeated_names(client: Client, names_bytes: int, count: int) -> None:
+    """Raise CommandError if long names of a key, a group and a consumer would be journaled for too many entries."""
+    is_excessive = names_bytes > SHORT_NAMES_MAX_BYTES and names_bytes * count > REPEATED_NAMES_MAX_BYTES
+    if is_excessive and not client.flags & CLIENT_TRUSTED:
+        raise CommandError(
+            f"the key, group and consumer names have {names_bytes} bytes: use shorter names or fewer entries"
+        )
 
 
 def _find_keys(args: list[bytes]) -> list[int]:
@@ -102,6 +118,9 @@ class _Request:
         self.names = [*args[at + 1 : self.ids_at]]
         self.streams = [*zip(self.names, args[self.ids_at :], strict=True)]
         """Each key with its ID, which may be `$`, `+` or `>`."""
+        if grouped and max(Counter(self.names).values()) > STREAM_REPEATS_MAX:
+            raise CommandError(f"XREADGROUP can read a stream at most {STREAM_REPEATS_MAX} times in one call")
+        self.names_bytes = max(map(len, self.names)) + len(self.group) + len(self.consumer)
 
 
 _requests: dict[tuple[bytes, ...], _Request] = {}
@@ -169,12 +188,13 @@ def xread(client: Client, args: list[bytes]) -> bytes:
     for name, position in request.streams:
         stream = streams.lookup_read(client.db, name)
         positions.append((name, stream, _start_after(position, stream)))
-    found = []
+    found, size_bytes = [], 0
     for name, stream, after in positions:
         if stream is not None and stream.last_id > after:
             entries = stream.range(after + 1, ID_MAX, request.count)
             if entries[0]:
                 found.append(bulk(name) + format_entries(*entries))
+                check_size(size_bytes := size_bytes + len(found[-1]))
     if found:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:
@@ -333,6 +353,9 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     sources = []
     for name, position in request.streams:
         sources.append(_lookup_source(client, request, name, position))
+    if request.names_bytes > SHORT_NAMES_MAX_BYTES:
+        count = sum(min(request.count or ID_MAX, stream.length + len(group)) for _, stream, group, _ in sources)
+        check_repeated_names(client, request.names_bytes, count)
     before, now_ms = client.db.keyspace.dirty, client.clock.unix_ms
     propagated: Effects = []
     found = []

@@ -14,7 +14,7 @@ from ...native.binding import overridden_in_c
 from ...networking.reactor import Reactor
 from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
-from ...protocol.reply import NO_REPLY, RESP2
+from ...protocol.reply import LARGE_REPLY_BYTES, NO_REPLY, RESP2, limiters
 from ..acl.users import Users
 from ..blocking import Blocking
 from ..client import (
@@ -38,6 +38,7 @@ from ..client import (
 from ..command import NO_MULTI, Command
 from ..context import NodeContext
 from ..interfaces import Router
+from ..output_limits import OutputLimits
 from ..scope import SPANS_SHARDS, serves_database
 from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
@@ -93,6 +94,7 @@ class Dispatcher:
     """Checks, runs and counts commands."""
 
     __slots__ = (
+        "__weakref__",
         "_admission",
         "_clock",
         "_hooks",
@@ -106,12 +108,15 @@ class Dispatcher:
         "errors",
         "observers",
         "on_slow_command",
+        "output_limits",
         "reply_max_bytes",
         "router",
         "slow_ns",
     )
 
-    def __init__(self, context: NodeContext, reactor: Reactor, users: Users, hooks: DispatchHooks) -> None:
+    def __init__(
+        self, context: NodeContext, reactor: Reactor, users: Users, output_limits: OutputLimits, hooks: DispatchHooks
+    ) -> None:
         self._clock = context.clock
         self._keyspace = context.keyspace
         self._journal = context.journal
@@ -119,6 +124,7 @@ class Dispatcher:
         self._admission = context.admission
         self._users = users
         self._hooks = hooks
+        self.output_limits = output_limits
         self.on_slow_command = hooks.on_slow_command
         self.blocking = Blocking(context, self, reactor)
         self._http_requests = HttpRequests(self._clock)
@@ -130,6 +136,7 @@ class Dispatcher:
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
         self.observers: tuple[Observer, ...] = ()
+        limiters.add(self)
 
     def route(self, router: Router) -> None:
         """Check all further commands with `router`."""
@@ -162,6 +169,8 @@ class Dispatcher:
                     self.blocking.serve_after(client)
                 if client.pushed or client.flags & FINISH_FLAGS:
                     reply = self._finish(client, args, reply)
+                if len(reply) >= LARGE_REPLY_BYTES:
+                    reply = self.admit_output(client, reply)
                 if reply:
                     client.out += reply
                 elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
@@ -289,6 +298,17 @@ class Dispatcher:
     def admit_growth(self, client: Client, size_bytes: int, more_bytes: int) -> None:
         """Raise OOM unless a value may grow by `more_bytes` to `size_bytes`."""
         self._hooks.admit_growth(client, size_bytes, more_bytes)
+
+    def check_running_reply(self, size_bytes: int) -> None:
+        """Stop the running command if its reply is too large, unless that could leave a change unfinished."""
+        client = self.caller
+        if client is not None and client.command is not None and client.command.is_interruptible:
+            self.output_limits.admit_reply(client, size_bytes)
+
+    def admit_output(self, client: Client, reply: bytes) -> bytes:
+        """Return a finished reply, or nothing if it does not fit after the earlier ones and closes the connection."""
+        connection = client.connection
+        return reply if connection is None or self.output_limits.check(connection, len(reply)) else NO_REPLY
 
     def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
         """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""

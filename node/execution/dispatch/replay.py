@@ -13,7 +13,7 @@ from collections.abc import Callable
 from ...host.logging import user_data
 from ...native.binding import overridden_in_c
 from ...protocol.errors import CommandError
-from ...protocol.reply import bulk_array
+from ...protocol.reply import encode_message
 from ...storage.codecs import rdb
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.journal.epoch import EPOCH
@@ -129,7 +129,7 @@ class Replayer:
     def _apply_special(self, args: list[bytes]) -> None:
         if len(args) == 1 and args[0].upper() == b"MULTI":
             self._open = []
-            self.held_bytes = len(bulk_array(args))
+            self.held_bytes = len(encode_message(args))
         else:
             self._check_requirements([args])
             self._apply_one(args)
@@ -141,7 +141,7 @@ class Replayer:
             self._apply_transaction(transaction)
             return
         transaction.append(args)
-        self.held_bytes += len(bulk_array(args))
+        self.held_bytes += len(encode_message(args))
         if self.held_bytes > TRANSACTION_MAX_BYTES:
             raise ReplayError("the primary's transaction is too large")
 

@@ -6,12 +6,12 @@ it has subscribers. `Peers` carries messages between nodes.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from ...native.binding import overridden_in_c
-from ...protocol.arguments.glob import Matcher, matcher
-from ...protocol.reply import RESP2, bulk, bulk_array, integer
+from ...protocol.arguments.glob import Matcher, check_patterns, matcher
+from ...protocol.reply import LARGE_REPLY_BYTES, RESP2, bulk, encode_message, integer
 from ..client import CLIENT_PUBSUB, Client
 
 if TYPE_CHECKING:
@@ -98,18 +98,25 @@ class PubSub:
         count = 0
         subscribers = self.channels.subscribers.get(channel)
         if subscribers is not None:
-            count = self._deliver(subscribers, bulk_array([b"message", channel, message]))
-        if self._matchers:
-            for pattern, matches in [*self._matchers.items()]:
-                if matches(channel) and pattern in self.patterns.subscribers:
-                    words = [b"pmessage", pattern, channel, message]
-                    count += self._deliver(self.patterns.subscribers[pattern], bulk_array(words))
+            count = self._deliver(subscribers, encode_message([b"message", channel, message]))
+        return count + self._publish_to_patterns(channel, message) if self._matchers else count
+
+    def _publish_to_patterns(self, channel: bytes, message: bytes) -> int:
+        count = encoded_bytes = 0
+        for pattern, matches in [*self._matchers.items()]:
+            if matches(channel) and (subscribers := self.patterns.subscribers.get(pattern)):
+                encoded = encode_message([b"pmessage", pattern, channel, message])
+                count += self._deliver(subscribers, encoded)
+                if count > len(subscribers) and (encoded_bytes := encoded_bytes + len(encoded)) >= LARGE_REPLY_BYTES:
+                    for client in [*subscribers]:  # A client gets a copy for each of its patterns.
+                        if client.connection is not None:
+                            client.dispatcher.output_limits.check(client.connection, len(client.pushed) * len(encoded))
         return count
 
     def publish_in_shard(self, channel: bytes, message: bytes) -> int:
         """Like `publish`, but for a shard channel (SPUBLISH). Patterns do not apply."""
         subscribers = self.shard_channels.subscribers.get(channel)
-        return 0 if subscribers is None else self._deliver(subscribers, bulk_array([b"smessage", channel, message]))
+        return 0 if subscribers is None else self._deliver(subscribers, encode_message([b"smessage", channel, message]))
 
     @overridden_in_c("pubsub__deliver")
     def _deliver(self, subscribers: Subscribers, message: bytes) -> int:
@@ -132,14 +139,15 @@ class PubSub:
             return len(topic.names_of(client))
         return len(self.channels.names_of(client)) + len(self.patterns.names_of(client))
 
-    def subscribe(self, client: Client, topic: Topic, names: Iterable[bytes]) -> bytes:
+    def subscribe(self, client: Client, topic: Topic, names: Sequence[bytes]) -> bytes:
         """Subscribe the client and return one confirmation per name. Raises CommandError for an overlong pattern."""
+        if topic is self.patterns:
+            check_patterns(name for name in names if name not in self._matchers)
         confirmations = []
         for name in names:
-            matches = matcher(name) if topic is self.patterns else None
             if topic.add(client, name):
-                if matches is not None:
-                    self._matchers[name] = matches
+                if topic is self.patterns and name not in self._matchers:
+                    self._matchers[name] = matcher(name)
                 if self.peers is not None:
                     self.peers.on_subscription_change(topic, name, True)
             confirmations.append(self._confirmation(client, topic, b"subscribe", name))

@@ -22,7 +22,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from ...networking.link import Link
 from ...networking.outgoing import Connector, DisconnectReason
 from ...protocol.errors import CommandError
-from ...protocol.reply import RESP2, bulk
+from ...protocol.reply import encode_message
 from ...storage.keyspace.slots import key_slot
 from ..blocking import Blocking
 from ..client import Client
@@ -276,7 +276,7 @@ class Peers:
                 continue
             if not encoded:
                 kind = b"smessage" if in_shard else b"message"
-                encoded = RESP2.push([bulk(kind), bulk(channel), bulk(message)])
+                encoded = encode_message([kind, channel, message])
             listener.sent += 1
             client.push(encoded)
 

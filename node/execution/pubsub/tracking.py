@@ -13,7 +13,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError, as_text
-from ...protocol.reply import RESP2, RESP3, bulk, bulk_array, integer
+from ...protocol.reply import RESP2, RESP3, bulk, encode_message, integer
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.observer import Event
 from ...storage.keyspace.slots import key_slot
@@ -180,7 +180,7 @@ class Tracking:
         for tracked in holders:
             is_tracking = tracked.client.tracking is tracked and not tracked.is_broadcast
             if is_tracking and not (tracked.no_loop and tracked is author):
-                self.invalidate(tracked, bulk_array([key]))
+                self.invalidate(tracked, encode_message([key]))
 
     @property
     def _author(self) -> TrackingState | None:
@@ -207,12 +207,12 @@ class Tracking:
         self._are_caches_empty = False
         for prefix in self._prefixes.values():
             changed, prefix.changed = prefix.changed, {}
-            everything = bulk_array([*changed]) if changed else b""
+            everything = encode_message([*changed]) if changed else b""
             for tracked in self._recipients(prefix.listeners) if changed else ():
                 if tracked.no_loop:
                     others = [key for key, author in changed.items() if author is not tracked]
                     if others:
-                        self.invalidate(tracked, bulk_array(others))
+                        self.invalidate(tracked, encode_message(others))
                 else:
                     self.invalidate(tracked, everything)
 
@@ -236,7 +236,7 @@ class Tracking:
         idle = [each for each in connections if each is not None and not each.has_pending_replies]
         for tracked, lost in held.items():
             if tracked.client.tracking is tracked:
-                self.invalidate(tracked, bulk_array(lost))
+                self.invalidate(tracked, encode_message(lost))
         self._invalidate_all(broadcast)
         for connection in idle:
             connection.flush()

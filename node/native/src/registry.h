@@ -155,6 +155,7 @@
     X(connection, on_writable) \
     X(dispatcher, process) \
     X(dispatcher, _reply_to_exception) \
+    X(dispatcher, admit_output) \
     X(dispatcher, execute) \
     X(dispatcher, run) \
     X(entry_writer, encode_in_python) \
@@ -204,6 +205,7 @@
     X("networking.reactor", STALL_NS) \
     X("networking.reactor", EVENTS_PER_POLL) \
     X("networking.reactor", EVENTS_PER_POLL_MIN) \
+    X("protocol.reply", LARGE_REPLY_BYTES) \
     X("execution.histogram", STEP_BITS) \
     X("execution.histogram", TIME_MAX_NS) \
     X("storage.types.list.format", NODE_MAX_BYTES) \

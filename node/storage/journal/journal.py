@@ -14,7 +14,7 @@ from typing import Protocol
 
 from ...host.internal_errors import panic
 from ...native.binding import overridden_in_c
-from ...protocol.reply import bulk_array
+from ...protocol.reply import encode_message
 from .epoch import DataEpoch
 from .open_slots import OpenSlots
 
@@ -179,7 +179,7 @@ class Journal:
     def _emit(self, database: int, args: list[bytes], data: bytes | None = None) -> None:
         try:
             if data is None:
-                data = bulk_array(args)
+                data = encode_message(args)
             self.offset += len(data)
             for subscriber in self.subscribers:
                 subscriber.journal_entry(data, self.offset, database, args)

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 __all__ = ["module"]
 
 _REPEATED_COUNT_MAX: Final = 1_000_000
-_REPEATED_MAX_BYTES: Final = 512 << 20
 
 
 def _read(key: Key[VectorSet]) -> Elements | None:
@@ -236,11 +235,9 @@ def vrandmember(key: Key[VectorSet], count: bytes | None = None) -> bytes | list
         return create_random().choice(names)
     if number > 0:
         return create_random().sample(names, min(number, len(names)))
-    if -number <= _REPEATED_COUNT_MAX:
-        chosen = create_random().choices([*names] if -number > len(names) else names, k=-number)
-        if sum(map(len, chosen)) <= _REPEATED_MAX_BYTES:
-            return chosen
-    raise CommandError("value is out of range")
+    if -number > _REPEATED_COUNT_MAX:
+        raise CommandError("value is out of range")
+    return create_random().choices([*names] if -number > len(names) else names, k=-number)
 
 
 @module.command("vrange", in_place=True)

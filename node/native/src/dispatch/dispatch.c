@@ -120,7 +120,10 @@ static PyObject *run_request(PyObject *self, PyObject *client, PyObject *args, l
         PyObject *stack[] = {self, client, args, reply};
         Py_SETREF(reply, PyObject_VectorcallMethod(name__finish, stack, 4, NULL));
     }
-    return check_reply(reply);
+    if ((reply = check_reply(reply)) != NULL && PyBytes_GET_SIZE(reply) >= constants.LARGE_REPLY_BYTES) {
+        Py_SETREF(reply, check_reply(native_call(self, name_admit_output, client, reply)));
+    }
+    return reply;
 }
 
 Py_ssize_t native_run(PyObject *self, PyObject *client, PyObject *commands) {

@@ -31,7 +31,7 @@ static int emit(PyObject *journal, PyObject *index, PyObject *entry) {
         return native_add(&FIELD(journal, journal, offset), size) < 0 ? -1 : wake_readers(backlog);
     }
     PyErr_Clear(); /* A failed allocation is tried again. */
-    PyObject *data = native_encode_array(entry, NULL);
+    PyObject *data = native_encode_message(NULL, entry);
     int result = data == NULL ? -1 : native_add(&FIELD(journal, journal, offset), PyBytes_GET_SIZE(data));
     /* A subscriber can replace either of these. */
     PyObject *subscribers = Py_NewRef(FIELD(journal, journal, subscribers));

@@ -42,6 +42,13 @@ static inline const char *content(PyObject *value, Py_ssize_t *size) {
     return NULL;
 }
 
+PyObject *native_check_size;
+
+int native_admit_reply(Py_ssize_t size) {
+    bool is_small = size < constants.LARGE_REPLY_BYTES || native_check_size == NULL; /* NULL until `bind` */
+    return is_small ? 0 : status_of(PyObject_CallFunction(native_check_size, "n", size));
+}
+
 PyObject *native_integer(long long value) {
     char text[NUMBER_MAX_BYTES];
     return PyBytes_FromStringAndSize(text, native_put_number(text, ':', value));
@@ -73,7 +80,7 @@ PyObject *native_bulk(const char *data, Py_ssize_t size) {
 static PyObject *bulk(PyObject *module, PyObject *value) {
     Py_ssize_t size;
     const char *data = content(value, &size);
-    return data != NULL ? native_bulk(data, size) : NULL;
+    return data != NULL && native_admit_reply(size) == 0 ? native_bulk(data, size) : NULL;
 }
 
 /* Whether a bytearray can be resized in place: it has no exported buffers and no deleted prefix. This relies on CPython
@@ -146,7 +153,7 @@ static inline void put_array(char *at, PyObject *const *item, Py_ssize_t count, 
     }
 }
 
-PyObject *native_encode_array(PyObject *values, PyObject *null) {
+static inline PyObject *encode_array(PyObject *values, PyObject *null, bool is_reply) {
     PyObject *items = PySequence_Fast(values, "expected a sequence of bytes");
     if (items == NULL) {
         return NULL;
@@ -154,12 +161,17 @@ PyObject *native_encode_array(PyObject *values, PyObject *null) {
     PyObject **item = PySequence_Fast_ITEMS(items);
     Py_ssize_t count = PySequence_Fast_GET_SIZE(items);
     Py_ssize_t size = array_size(item, count, null);
-    PyObject *reply = size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size);
+    PyObject *reply =
+        size < 0 || (is_reply && native_admit_reply(size) < 0) ? NULL : PyBytes_FromStringAndSize(NULL, size);
     if (reply != NULL) {
         put_array(PyBytes_AS_STRING(reply), item, count, null);
     }
     Py_DECREF(items);
     return reply;
+}
+
+PyObject *native_encode_message(PyObject *module, PyObject *words) {
+    return encode_array(words, NULL, false);
 }
 
 static PyObject *reply_array(PyObject *module, PyObject *replies) {
@@ -170,7 +182,7 @@ static PyObject *reply_array(PyObject *module, PyObject *replies) {
     for (Py_ssize_t i = 0; i < count && content(PySequence_Fast_GET_ITEM(items, i), &size) != NULL; i++) {
         total += size;
     }
-    PyObject *reply = PyErr_Occurred() ? NULL : PyBytes_FromStringAndSize(NULL, total);
+    PyObject *reply = PyErr_Occurred() || native_admit_reply(total) < 0 ? NULL : PyBytes_FromStringAndSize(NULL, total);
     char *to = reply == NULL ? NULL : memcpy(PyBytes_AS_STRING(reply), head, (size_t)at);
     for (Py_ssize_t i = 0; to != NULL && i < count; i++, at += size) {
         const char *data = content(PySequence_Fast_GET_ITEM(items, i), &size);
@@ -181,7 +193,7 @@ static PyObject *reply_array(PyObject *module, PyObject *replies) {
 }
 
 static PyObject *bulk_array(PyObject *module, PyObject *values) {
-    return native_encode_array(values, NULL);
+    return encode_array(values, NULL, true);
 }
 
 static PyObject *nullable_array(PyObject *module, PyObject *const *args, Py_ssize_t count) {
@@ -189,7 +201,7 @@ static PyObject *nullable_array(PyObject *module, PyObject *const *args, Py_ssiz
         PyErr_SetString(PyExc_TypeError, "expected nullable_array(values, null)");
         return NULL;
     }
-    return native_encode_array(args[0], args[1]);
+    return encode_array(args[0], args[1], true);
 }
 
 Py_ssize_t native_append_command(PyObject *to, PyObject *args, Py_ssize_t limit) {
@@ -224,8 +236,10 @@ static PyObject *scored_array(PyObject *module, PyObject *const *args, Py_ssize_
     PyObject **members = PySequence_Fast_ITEMS(args[0]);
     Py_ssize_t pairs = Py_SIZE(args[0]), size = array_size(members, pairs, NULL);
     bool nested = args[2] == Py_True, is_resp3 = args[3] == Py_True;
-    PyObject *reply =
-        size < 0 ? NULL : PyBytes_FromStringAndSize(NULL, size + pairs * (NUMBER_MAX_BYTES + DOUBLE_MAX_BYTES));
+    if (size < 0 || native_admit_reply(size) < 0) {
+        return NULL;
+    }
+    PyObject *reply = PyBytes_FromStringAndSize(NULL, size + pairs * (NUMBER_MAX_BYTES + DOUBLE_MAX_BYTES));
     if (reply == NULL) {
         return NULL;
     }
@@ -266,6 +280,7 @@ PyMethodDef native_reply_functions[] = {
     {"scored_array", (PyCFunction)scored_array, METH_FASTCALL},
     {"integer", integer, METH_O},
     {"reply_array", reply_array, METH_O},
+    {"encode_message", native_encode_message, METH_O},
     {"bulk", bulk, METH_O},
     {"bulk_array", bulk_array, METH_O},
     {"nullable_array", (PyCFunction)nullable_array, METH_FASTCALL},

@@ -129,6 +129,9 @@ static PyObject *stream_reply(PyObject *module, PyObject *const *args, Py_ssize_
     if (size < 0) {
         return PyErr_Occurred() ? NULL : PyErr_Format(PyExc_TypeError, "expected stream_reply(ids, entries)");
     }
+    if (native_admit_reply(size) < 0) {
+        return NULL;
+    }
     Py_ssize_t entries = PyList_GET_SIZE(args[0]);
     size += elements * (NUMBER_MAX_BYTES + 2) + entries * (4 + 2 * NUMBER_MAX_BYTES + ID_TEXT_MAX_BYTES + 2);
     PyObject *reply = PyBytes_FromStringAndSize(NULL, NUMBER_MAX_BYTES + size);
