@@ -9,6 +9,7 @@ from ..protocol.arguments.options import Options, any_of, as_given, choice, flag
 from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError, MissingDependencyError, WrongTypeError
 from ..protocol.errors import as_text as decode_text
+from ..protocol.reply import check_reply_size
 from ..storage.types.sorted_set.geohash import EARTH_RADIUS_M, LATITUDE_MAX, METERS_PER_UNIT
 from .context import Context
 from .module import Directive, Module
@@ -47,6 +48,7 @@ __all__ = [
     "WrongTypeError",
     "any_of",
     "as_given",
+    "check_reply_size",
     "choice",
     "create_random",
     "decode_text",

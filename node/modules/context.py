@@ -12,7 +12,7 @@ from ..execution.interfaces import Reason
 from ..execution.scope import served_slots, serves_database
 from ..protocol.doubles import format_double
 from ..protocol.errors import CommandError
-from ..protocol.reply import RESP3, check_size
+from ..protocol.reply import RESP3, check_reply_size
 from .linked_keys import find_linked
 from .replies import EncodedReply, decode_reply, encode_reply, encode_text
 from .services import Services
@@ -165,7 +165,7 @@ class Context:
         """Encode a part of the reply now, so that a long reply can be built in steps."""
         part = EncodedReply(encode_reply(value, self._caller.resp))
         self._encoded_bytes += len(part)
-        check_size(self._encoded_bytes)
+        check_reply_size(self._encoded_bytes)
         return part
 
     def start_task(self, task: Task) -> None:

@@ -9,7 +9,7 @@ from typing import Any, Final
 import hiredis
 
 from ..protocol.errors import CommandError
-from ..protocol.reply import LARGE_REPLY_BYTES, Resp2, array, bulk, check_size, integer, simple
+from ..protocol.reply import LARGE_REPLY_BYTES, Resp2, array, bulk, check_reply_size, integer, simple
 
 _INT64_LIMIT: Final = 1 << 63
 
@@ -50,7 +50,7 @@ def _encode_each(values: Iterable[Any], resp: Resp2) -> list[bytes]:
     for each in values:
         parts.append(part := bulk(each) if type(each) is bytes else encode_reply(each, resp))
         if (size_bytes := size_bytes + len(part)) >= LARGE_REPLY_BYTES:
-            check_size(size_bytes)
+            check_reply_size(size_bytes)
     return parts
 
 

@@ -43,8 +43,11 @@ limiters: WeakSet[ReplyLimiter] = WeakSet()
 """One for each node in this process."""
 
 
-def check_size(size_bytes: int) -> None:
-    """Raise `CommandError` if a read command may not build a reply of this size. The C encoders call this too."""
+def check_reply_size(size_bytes: int) -> None:
+    """Raise `CommandError` if a read command may not build a reply of this size.
+
+    The encoders call this. Call it earlier if gathering the reply can copy the same data many times.
+    """
     if size_bytes >= LARGE_REPLY_BYTES:
         for limiter in limiters:
             limiter.check_running_reply(size_bytes)
@@ -56,7 +59,7 @@ def collect(parts: Iterable[bytes]) -> list[bytes]:
     for part in parts:
         found.append(part)
         if (size_bytes := size_bytes + len(part)) >= LARGE_REPLY_BYTES:
-            check_size(size_bytes)
+            check_reply_size(size_bytes)
     return found
 
 
@@ -76,7 +79,7 @@ def integer(value: int) -> bytes:
 def bulk(value: bytes | bytearray) -> bytes:
     """Encode a bulk string."""
     if len(value) >= LARGE_REPLY_BYTES:
-        check_size(len(value))
+        check_reply_size(len(value))
     return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
@@ -88,14 +91,14 @@ def simple(string: bytes) -> bytes:
 @overridden_in_c("reply_array")
 def array(items: Sequence[bytes]) -> bytes:
     """Encode an array of already encoded replies."""
-    check_size(sum(map(len, items)))
+    check_reply_size(sum(map(len, items)))
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
 @overridden_in_c("bulk_array")
 def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
     """Encode an array of bulk strings. Use `Resp2.bulks` if it may contain nulls."""
-    check_size(sum(map(len, values)) + len(values) * len(EMPTY_BULK))
+    check_reply_size(sum(map(len, values)) + len(values) * len(EMPTY_BULK))
     return encode_message(values)
 
 
@@ -108,7 +111,7 @@ def nullable_array(values: Sequence[object], null: bytes) -> bytes:
 @overridden_in_c("scored_array")
 def scored_array(members: list[bytes], scores: list[float], nested: bool, is_resp3: bool) -> bytes:
     """Encode an array of alternating members and scores or, if `nested`, of [member, score] pairs."""
-    check_size(sum(map(len, members)))
+    check_reply_size(sum(map(len, members)))
     resp = RESP3 if is_resp3 else RESP2
     pairs = [(bulk(member), resp.double(score)) for member, score in zip(members, scores, strict=True)]
     return array([array(pair) for pair in pairs] if nested else [item for pair in pairs for item in pair])

@@ -159,7 +159,11 @@ def _run_sort(
         elements = elements_of(value, part, options.descending)
     if not options.get:
         return elements
-    client.admit_reply(len(elements) * len(options.get) * len(client.resp.null))
+    size_bytes = len(elements) * len(options.get) * len(client.resp.null)
+    if storing:
+        client.dispatcher.admit_growth(client, size_bytes, size_bytes)
+    else:
+        client.admit_reply(size_bytes)
     columns = {pattern: _lookup_pattern(client.db, pattern, elements) for pattern in dict.fromkeys(options.get)}
     return [found for row in zip(*map(columns.__getitem__, options.get), strict=True) for found in row]
 

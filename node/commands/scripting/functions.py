@@ -133,11 +133,12 @@ def function_list(scripting: Scripting, client: Client, args: list[bytes]) -> by
     Complexity: O(N) where N is the number of functions
     """
     options = _ListOptions.parse(args, 2) if len(args) > 2 else _ListOptions()
+    is_match = matcher(b"*" if options.library is None else options.library, nocase=True)
     return array(
         [
             _encode_library(client, library, with_code=options.with_code)
             for library in scripting.functions.libraries.values()
-            if options.library is None or matcher(options.library, nocase=True)(library.name)
+            if is_match(library.name)
         ]
     )
 

@@ -91,6 +91,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
     kind, value = (args[3].lower(), args[4]) if len(args) == 5 else (b"", b"")
     if kind not in (b"", b"module", b"aclcat", b"pattern"):
         raise SyntaxError_
+    is_match = matcher(value if kind == b"pattern" else b"*", nocase=True)
     names = []
     for parent in _all_commands(client):
         for each in (parent, *subcommands_of(parent)):
@@ -99,7 +100,7 @@ def command_list(client: Client, args: list[bytes]) -> bytes:
                 not kind
                 or (kind == b"module" and each.module and each.module.lower().encode() == value.lower())
                 or (kind == b"aclcat" and value.lower().decode("utf-8", "replace") in acl_categories(each))
-                or (kind == b"pattern" and matcher(value, nocase=True)(name))
+                or (kind == b"pattern" and is_match(name))
             ):
                 names.append(name)
     return bulk_array(names)

@@ -13,7 +13,7 @@ from ...execution.client import CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text
-from ...protocol.reply import NO_REPLY, array, bulk, check_size, integer
+from ...protocol.reply import NO_REPLY, array, bulk, check_reply_size, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX, Entry
 from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group, saturate
@@ -194,7 +194,7 @@ def xread(client: Client, args: list[bytes]) -> bytes:
             entries = stream.range(after + 1, ID_MAX, request.count)
             if entries[0]:
                 found.append(bulk(name) + format_entries(*entries))
-                check_size(size_bytes := size_bytes + len(found[-1]))
+                check_reply_size(size_bytes := size_bytes + len(found[-1]))
     if found:
         return _reply(client, found)
     if request.timeout_ms is None or not client.may_block:

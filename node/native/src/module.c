@@ -206,7 +206,7 @@ static PyObject *bind(PyObject *module, PyObject *args) {
         check_called_method(&called_methods[i]);
         collect_error(problems);
     }
-    Py_XSETREF(native_check_size, PyObject_CallFunction(lookup, "ss", "protocol.reply", "check_size"));
+    Py_XSETREF(native_check_reply_size, PyObject_CallFunction(lookup, "ss", "protocol.reply", "check_reply_size"));
     collect_error(problems);
     check_buffer_sizes();
     collect_error(problems);

@@ -495,10 +495,10 @@ int native_append(PyObject *out, Slice string, Py_ssize_t spare_bytes);
 /* Encode bytes objects as a RESP array of bulk strings. If `null` is given, it replaces other objects. */
 PyObject *native_encode_message(PyObject *module, PyObject *words);
 
-/* Call `check_size` (reply.py) for a large reply, before allocating it. That function changes no object that the caller
+/* Call `check_reply_size` (reply.py) for a large reply, before allocating it. That function changes no object that the caller
    is encoding unless it raises an exception, in which case this returns -1. */
 int native_admit_reply(Py_ssize_t size);
-extern PyObject *native_check_size;
+extern PyObject *native_check_reply_size;
 
 /* Append a RESP-encoded command to a bytearray and return its size. Returns 0, and appends nothing, if the bytearray
    would reach `limit` bytes. */

@@ -9,7 +9,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Literal
 
-from pyredis_cluster.node.modules.api import OK, CommandError, Context, Key, Module, Status, WritableKey, WrongTypeError
+from pyredis_cluster.node.modules.api import (
+    OK,
+    CommandError,
+    Context,
+    Key,
+    Module,
+    Status,
+    WritableKey,
+    WrongTypeError,
+    check_reply_size,
+)
 
 from .document import Document, Match, distinct, innermost_first, outermost
 from .limits import Budget
@@ -34,7 +44,7 @@ def _require(document: Document | None) -> Document:
     return document
 
 
-def _check_volume(document: Document, matches: list[Match], budget: Budget) -> None:
+def _check_volume(document: Document, matches: list[Match], budget: Budget, *, is_reply: bool) -> None:
     """Count what overlapping matches hold beyond the size of the document."""
     if len(matches) > 1:
         allowance = document.size
@@ -43,14 +53,16 @@ def _check_volume(document: Document, matches: list[Match], budget: Budget) -> N
             if allowance < 0:
                 budget.spend_bytes(-allowance)
                 allowance = 0
+                if is_reply:
+                    budget.count_reply(len(dump(match.value)))
 
 
-def _read(document: Document, path: Path, budget: Budget) -> list[Any]:
+def _read(document: Document, path: Path, budget: Budget, *, is_reply: bool = True) -> list[Any]:
     """Return the values at a path, for a command that takes time in proportion to their size."""
     matches = path.find(document, budget)
     if len(matches) == 1 or (matches and path.is_legacy):
         return [matches[0].value]
-    _check_volume(document, matches, budget)
+    _check_volume(document, matches, budget, is_reply=is_reply)
     return [match.value for match in matches]
 
 
@@ -60,7 +72,7 @@ def _inspect(document: Document, path: Path, kind: type | None, function: Callab
     if function is len:  # It takes constant time, so the values need not be measured.
         values = [match.value for match in path.find(document, budget)]
     else:
-        values = _read(document, path, budget)
+        values = _read(document, path, budget, is_reply=False)
     if not path.is_legacy:
         return [function(value) if kind in (None, type(value)) else None for value in values]
     if not values:
@@ -146,7 +158,7 @@ def _first(path: Path, matches: list[Match]) -> Any:
 
 def _get_several(document: Document, paths: list[Path], budget: Budget) -> dict[str, Any]:
     found = {path: path.find(document, budget) for path in paths}
-    _check_volume(document, [match for matches in found.values() for match in matches], budget)
+    _check_volume(document, [match for matches in found.values() for match in matches], budget, is_reply=True)
     if all(path.is_legacy for path in paths):
         return {path.text: _first(path, matches) for path, matches in found.items()}
     return {path.text: [match.value for match in matches] for path, matches in found.items()}
@@ -160,8 +172,10 @@ def mget(key: list[ReadKey], path: bytes) -> list[str | None]:
     """
     parsed, budget = parse_path(path), Budget()
     seen: set[bytes] = set()
+    reply_bytes = 0
 
     def get_one(each: ReadKey) -> str | None:
+        nonlocal reply_bytes
         try:
             document = each.get()
         except WrongTypeError:
@@ -172,6 +186,7 @@ def mget(key: list[ReadKey], path: bytes) -> list[str | None]:
         if parsed.is_legacy and not values:
             return None
         text = dump(values[0] if parsed.is_legacy else values)
+        check_reply_size(reply_bytes := reply_bytes + len(text))
         if each.name in seen:
             budget.spend_bytes(max(measure(values), len(text)))
         seen.add(each.name)

@@ -5,7 +5,7 @@ They are constants and count work instead of time, because a replica must accept
 
 from typing import Final
 
-from pyredis_cluster.node.modules.api import CommandError
+from pyredis_cluster.node.modules.api import CommandError, check_reply_size
 
 DEPTH_MAX: Final = 128
 TEXT_BYTES_MAX: Final = 64 << 20
@@ -21,6 +21,7 @@ class Budget:
     """The work that one command does beyond reading its arguments and one copy of each document."""
 
     steps = 0
+    reply_bytes = 0
     steps_max = STEPS_MAX
 
     def spend(self, steps: int) -> None:
@@ -32,6 +33,11 @@ class Budget:
     def spend_bytes(self, size_bytes: int) -> None:
         """Count data that is about to be copied or compared."""
         self.spend(size_bytes // BYTES_PER_STEP)
+
+    def count_reply(self, size_bytes: int) -> None:
+        """Count text that a read adds to its reply. Unlike the other limits, that on replies depends on the client."""
+        self.reply_bytes += size_bytes
+        check_reply_size(self.reply_bytes)
 
 
 def depth_error() -> CommandError:

@@ -102,6 +102,7 @@ def dump_indented(value: Any, indent: bytes, newline: bytes, space: bytes, budge
     if type(value) not in CONTAINERS or not value:
         return dump(value).encode()
     budget.spend_bytes((len(value) + 1) * (len(newline) + len(indent) * (level + 1) + len(space)))
+    budget.count_reply(len(value) * (len(newline) + len(indent) * (level + 1) + len(space) * (type(value) is dict)))
     items = [dump_indented(child, indent, newline, space, budget, level + 1) for child in children(value)]
     brackets = b"[%b]"
     if type(value) is dict:

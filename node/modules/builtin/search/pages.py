@@ -9,7 +9,7 @@ from operator import itemgetter
 from typing import Any, Final
 
 import numpy as np
-from pyredis_cluster.node.modules.api import CommandError, Context
+from pyredis_cluster.node.modules.api import CommandError, Context, check_reply_size
 from pyredis_cluster.node.modules.builtin.vectors import Array
 
 from .documents import Document
@@ -131,7 +131,7 @@ class _Loader:
     def __init__(self, matches: Matches, page: Page) -> None:
         self._matches = matches
         self._page = page
-        self._size_bytes = 0
+        self._size_bytes = self._earlier_bytes = 0
         self._named = page.returned or {name: name for name in (*matches.distances, page.sort_by) if name is not None}
         self._terms = matches.matcher.collect_terms(matches.plan.root) if page.highlight or page.summary else None
         self._needs_document = (
@@ -141,6 +141,8 @@ class _Loader:
     def load(self, key: bytes, row: int) -> tuple[dict[bytes, bytes], bytes | None]:
         """Return the fields and the payload of a match."""
         matches, page = self._matches, self._page
+        if not page.is_final:  # The earlier matches may not be in the reply.
+            self._earlier_bytes = self._size_bytes
         document = matches.read(key) if self._needs_document else None
         fields = {}
         if page.has_content:
@@ -190,5 +192,6 @@ class _Loader:
 
     def _count_bytes(self, size_bytes: int) -> None:
         self._size_bytes += size_bytes
+        check_reply_size(self._size_bytes - self._earlier_bytes)
         if self._size_bytes > CONTENT_BYTES_MAX:
             raise CommandError(f"The results are larger than {CONTENT_BYTES_MAX} bytes: use LIMIT or RETURN")

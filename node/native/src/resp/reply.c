@@ -42,11 +42,11 @@ static inline const char *content(PyObject *value, Py_ssize_t *size) {
     return NULL;
 }
 
-PyObject *native_check_size;
+PyObject *native_check_reply_size;
 
 int native_admit_reply(Py_ssize_t size) {
-    bool is_small = size < constants.LARGE_REPLY_BYTES || native_check_size == NULL; /* NULL until `bind` */
-    return is_small ? 0 : status_of(PyObject_CallFunction(native_check_size, "n", size));
+    bool is_small = size < constants.LARGE_REPLY_BYTES || native_check_reply_size == NULL; /* NULL until `bind` */
+    return is_small ? 0 : status_of(PyObject_CallFunction(native_check_reply_size, "n", size));
 }
 
 PyObject *native_integer(long long value) {

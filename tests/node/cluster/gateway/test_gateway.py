@@ -279,3 +279,13 @@ def test_client_info_counts_local_and_forwarded_commands(gateway: Deployment) ->
     calls = ("SET a 1", "SET b 1", "MGET a b", "PING", "DBSIZE", "WATCH a", "MULTI", "GET a", "GET a", "EXEC")
     client.pipeline(*calls, "NOSUCH")
     assert f" tot-cmds={before + 1 + len(calls)} " in client.call("CLIENT INFO")
+
+
+def test_pipeline_of_large_replies_stops_at_the_gateways_output_limit(gateway: Deployment) -> None:
+    client = gateway.connect("SETRANGE a 100000 x")
+    gateway.connect("CONFIG SET client-output-buffer-limit 'normal 50mb 0 0'")
+    client.send(*["MGET" + " a" * 10] * 200)
+    while client.read() != CLOSED:
+        pass
+    assert info(gateway.near, "stats")["client_output_buffer_limit_disconnections"] == "1"
+    assert int(info(gateway.near, "memory")["used_memory_peak"]) < 100 << 20

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from pyredis_cluster.node.modules.api import Context, encode_text
+from pyredis_cluster.node.modules.api import Context, check_reply_size, encode_text
 from pyredis_cluster.node.modules.builtin.vectors import Array
 from pyroaring import BitMap
 
@@ -95,10 +95,12 @@ class _Loader:
                         row[name] = value
             return rows
         for position, row in enumerate(rows):
-            document = matches.read(matches.keys[numbers[position]])
+            document, reply_bytes = matches.read(matches.keys[numbers[position]]), 0
             for name, column in columns:
                 if (value := self._read_field(document, name) if column is None else column[position]) is not None:
                     row[name] = value
+                    if name not in self._inputs and isinstance(value, bytes):  # Only the reply needs it.
+                        check_reply_size(reply_bytes := reply_bytes + len(value))
             if loads_all:
                 execution.charge(fields := document.load_all(matches.query.dialect))
                 row.update({**fields, **row})
