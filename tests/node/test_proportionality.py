@@ -180,13 +180,15 @@ class Deployment:
         """Return the ordinary calls that succeed, with keys of the command's own type if possible."""
         keys = sorted(self.payloads, key=lambda key: self.groups[key] != find_family(command))
         valid = {}
-        for template in [*extreme_calls.list_samples(command), *extreme_calls.derive_calls(command)]:
+        samples = extreme_calls.list_samples(command)
+        for template in [*samples, *extreme_calls.derive_calls(command)]:
             for call in extreme_calls.assign_keys(template, keys):
                 self.prepare(command, call)
                 if not is_error(self.run(command, call)):
                     keys.sort(key=lambda key: key not in call)
                     valid[call] = None
                     break
+        assert not [describe(each) for each in samples if each not in valid]
         return [*valid]
 
     def check(self, command: Command, ordinary: Call, call: Call) -> bytes:

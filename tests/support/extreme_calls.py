@@ -48,7 +48,7 @@ _PREPARATIONS = {
     "@hyperloglog": "PFADD @hyperloglog " + " ".join(map(str, range(1000))),
     "@number": "SET @number 1",
     "@rule": "TS.CREATE @rule",
-    "doc": f"HSET doc text 'hello world' tags a,b number 1 vector aaaa large {_LARGE}",
+    "doc": f"HSET doc text 'hello world' tags a,b number 1 vector >>>> large {_LARGE}",
     "words-doc": f"HSET words-doc words {_WORDS} number 1",
     "json-doc": f"""JSON.SET json-doc $ '{{"tags":"a,b","large":"{_LARGE}"}}'""",
 }
@@ -90,7 +90,7 @@ CLIENT TRACKING ON BCAST PREFIX a; SCRIPT DEBUG NO; TDIGEST.TRIMMED_MEAN @PyTDig
 JSON.SET new $ [1]; JSON.GET @ReJSON-RL INDENT a $..* $.field-0; JSON.ARRAPPEND @ReJSON-RL $..list 1
 JSON.MSET @ReJSON-RL $.* 1; JSON.NUMINCRBY @ReJSON-RL $.number 1; JSON.ARRINSERT @ReJSON-RL $.list 0 1
 JSON.STRAPPEND @ReJSON-RL $.* '"a"'; JSON.ARRINDEX @ReJSON-RL $.list 1; JSON.GET @ReJSON-RL "$[?@=~'x+']"
-VADD @vectorset VALUES 2 1 1 added SETATTR {{}} EF 1; VADD new REDUCE 1 FP32 aaaaaaaa added M 4
+VADD @vectorset VALUES 2 1 1 added SETATTR {{}} EF 1; VADD new REDUCE 1 FP32 >>>>>>>> added M 4
 VSIM @vectorset ELE element-1 WITHATTRIBS COUNT 9 EF 1 FILTER .n==1 FILTER-EF 1; VSIM @vectorset VALUES 2 1 1
 TS.CREATE new RETENTION 1 CHUNK_SIZE 48 LABELS label 1; TS.ADD @TSDB-TYPE 1 1 ON_DUPLICATE SUM LABELS label 1
 TS.ALTER @TSDB-TYPE LABELS label 1; TS.INCRBY new 1 LABELS label 1; TS.DECRBY new 1 LABELS label 1
@@ -107,11 +107,11 @@ FT.ALIASADD new idx; FT.ALIASUPDATE alias idx; FT.ALIASDEL alias; FT.ALIASLIST i
 FT.SYNUPDATE idx group hello; FT.EXPLAIN idx hello VERBATIM; FT.EXPLAINCLI idx hello VERBATIM; WAITAOF 0 0 1
 FT.SEARCH idx hello RETURN 3 large AS a LIMIT 0 1; FT.SEARCH json-idx * RETURN 3 $.large AS a
 FT.SEARCH idx hel* INFIELDS 1 text INKEYS 1 doc FILTER number 0 9 SLOP 1 SUMMARIZE FRAGS 1 LEN 1 HIGHLIGHT TAGS a b
-FT.SEARCH idx "*=>[KNN $k @vector $v]" PARAMS 4 k 1 v aaaa DIALECT 2
+FT.SEARCH idx "*=>[KNN $k @vector $v]" PARAMS 4 k 1 v >>>> DIALECT 2
 FT.AGGREGATE idx * LOAD 3 large AS a WITHCURSOR COUNT 1; FT.AGGREGATE json-idx * LOAD 3 $.large AS a
 FT.AGGREGATE idx * LOAD 1 large APPLY upper(@large) AS a SORTBY 1 @number MAX 1
 FT.AGGREGATE idx * LOAD 1 large GROUPBY 1 @number REDUCE TOLIST 1 @large AS a
-FT.HYBRID idx SEARCH hello VSIM @vector $v KNN 2 K 1 COMBINE RRF 2 WINDOW 1 LOAD 3 @large AS a PARAMS 2 v aaaa
+FT.HYBRID idx SEARCH hello VSIM @vector $v KNN 2 K 1 COMBINE RRF 2 WINDOW 1 LOAD 3 @large AS a PARAMS 2 v >>>>
 """
 """Calls that a syntax line does not lead to."""
 

@@ -10,7 +10,7 @@ from ...execution.command import command, key
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.arguments.options import Options, flag, option
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
-from ...protocol.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, integer
+from ...protocol.reply import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulk_array, check_reply_size, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.groups import READ_UNKNOWN, Group
 from ...storage.types.stream.ids import format_id, parse_any_id, parse_end, parse_id, parse_ids, parse_start
@@ -247,6 +247,7 @@ def xpending(client: Client, args: list[bytes]) -> bytes:
             return EMPTY_ARRAY
     now_ms = client.clock.unix_ms
     replies: list[bytes] = []
+    size_bytes = 0
     for entry_id in group.pending_from(first, owner) if count > 0 else ():
         if entry_id > last:
             break
@@ -254,6 +255,7 @@ def xpending(client: Client, args: list[bytes]) -> bytes:
         if not idle_ms or now_ms - when_ms >= idle_ms:
             age = integer(-1 if consumer is group.released else max(0, now_ms - when_ms))
             replies.append(array([bulk(format_id(entry_id)), bulk(consumer.name), age, integer(deliveries)]))
+            check_reply_size(size_bytes := size_bytes + len(replies[-1]))
             if len(replies) == count:
                 break
     return array(replies)

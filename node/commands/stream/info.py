@@ -9,7 +9,7 @@ from ...execution.client import Client
 from ...execution.command import command, key
 from ...protocol.arguments.numbers import parse_integer
 from ...protocol.errors import NoSuchKeyError, subcommand_error
-from ...protocol.reply import ZERO, array, bulk, integer
+from ...protocol.reply import ZERO, array, bulk, collect, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX
 from ...storage.types.stream.groups import NEVER, READ_UNKNOWN, Consumer, Group, saturate
@@ -39,12 +39,13 @@ def _position_fields(client: Client, stream: Stream, group: Group) -> dict[bytes
 
 def _pending(group: Group, count: int, owner: Consumer | None = None) -> bytes:
     """Encode up to `count` pending entries, or all for 0. Consumer names are included unless `owner` is given."""
-    found = []
-    for entry_id in islice(group.pending_from(0, owner), count or None):
+
+    def encode(entry_id: int) -> bytes:
         consumer, when_ms, deliveries = group.delivery(entry_id)
         name = [] if owner is not None else [bulk(consumer.name)]
-        found.append(array([bulk(format_id(entry_id)), *name, integer(when_ms), integer(deliveries)]))
-    return array(found)
+        return array([bulk(format_id(entry_id)), *name, integer(when_ms), integer(deliveries)])
+
+    return array(collect(map(encode, islice(group.pending_from(0, owner), count or None))))
 
 
 def _full_consumer(group: Group, consumer: Consumer, count: int) -> dict[bytes, bytes]:
@@ -118,7 +119,7 @@ def xinfo_stream(client: Client, args: list[bytes]) -> bytes:
         fields[b"last-entry"] = format_entry(*stream.last_entry()) if stream.length else client.resp.null
     else:
         fields[b"entries"] = format_entries(*stream.range(0, ID_MAX, count))
-        groups = [client.resp.fields(_full_group(client, stream, name, count)) for name in sorted(stream.groups)]
+        groups = collect(client.resp.fields(_full_group(client, stream, name, count)) for name in sorted(stream.groups))
         fields[b"groups"] = array(groups)
     return client.resp.fields(fields)
 

@@ -7,7 +7,7 @@ A key is tracked before its value is sent, and untracked when its invalidation i
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
@@ -25,6 +25,7 @@ from ..dispatch.dispatcher import Dispatcher
 CHANNEL = b"__redis__:invalidate"
 """The channel on which a RESP2 redirect target receives invalidations."""
 
+PREFIXES_MAX = 1024
 EVICTION_BATCH_MAX = 100
 """The most keys evicted from the table in one call when it is over its limit."""
 
@@ -268,8 +269,10 @@ class Tracking:
             client.push(RESP2.push([bulk(b"message"), bulk(CHANNEL), payload]))
 
 
-def check_prefixes(known: Iterable[bytes], wanted: Sequence[bytes]) -> None:
-    """Raise CommandError if a `wanted` prefix overlaps another one or a `known` one."""
+def check_prefixes(known: Collection[bytes], wanted: Sequence[bytes]) -> None:
+    """Raise CommandError if a `wanted` prefix overlaps another one or a `known` one, or if they are too many."""
+    if len(known) + len(wanted) > PREFIXES_MAX:  # This check is quadratic, and every write compares each prefix.
+        raise CommandError(f"A client can track at most {PREFIXES_MAX} prefixes: use fewer, shorter ones")
     for index, prefix in enumerate(wanted):
         for other in known:
             if prefix.startswith(other) or other.startswith(prefix):

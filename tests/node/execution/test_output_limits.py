@@ -131,3 +131,26 @@ def test_unread_output_is_bounded_without_a_configured_limit(node: Node, client:
     node.ask("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0", "maxmemory", "1mb")
     assert send(node, client, *["GET string"] * REPEATS) < 150 * MEGABYTE
     assert client.close_reason == "output buffer limit"
+
+
+@pytest.mark.parametrize("line", ["XPENDING s group - + 1000", "XINFO STREAM s FULL COUNT 0"])
+def test_reply_that_repeats_a_stored_name_stops_at_the_limit(node: Node, client: Client, line: str) -> None:
+    node.ask("XGROUP", "CREATE", "s", "group", 0, "MKSTREAM")
+    for _ in range(50):
+        node.ask("XADD", "s", "*", "a", "b")
+        node.ask("XREADGROUP", "GROUP", "group", LARGE, "COUNT", 1, "STREAMS", "s", ">")
+    assert send(node, client, line) < 3 * LIMIT_BYTES
+
+
+def test_long_names_are_not_journaled_for_each_of_many_entries(node: Node) -> None:
+    node.ask("XGROUP", "CREATE", "s", "group", 0, "MKSTREAM")
+    ids = [node.ask("XADD", "s", "*", "a", "b") for _ in range(20)]
+    assert "shorter names" in node.error("XREADGROUP", "GROUP", "group", LARGE, "STREAMS", "s", ">")
+    node.ask("XREADGROUP", "GROUP", "group", "short", "STREAMS", "s", ">")
+    assert "shorter names" in node.error("XCLAIM", "s", "group", LARGE, 0, *ids)
+    assert "shorter names" in node.error("XAUTOCLAIM", "s", "group", LARGE, 0, 0)
+    node.ask("HSETEX", LARGE, "PX", 1, "FIELDS", 2, "a", 1, "b", 1)
+    node.advance(10)
+    node.propagated()
+    assert node.ask("HMGET", LARGE, "a", "b") == [None, None]
+    assert node.propagated() == [[b"HDEL", LARGE, b"a", b"b"]]

@@ -12,6 +12,7 @@ from .base import INDEXES, RESULTS_MAX, module
 
 _ENGINE: Final = f"{__package__}.index.observer"
 _DELETE_BATCH_SIZE: Final = 256
+_GROUP_MAX_BYTES: Final = 256
 
 
 @module.command("ft.create", write=True)
@@ -159,6 +160,8 @@ async def update_synonyms(context: Context, index: bytes, group: bytes, terms: l
     schema = catalog.resolve(context, index)
     if terms[0].upper() == b"SKIPINITIALSCAN":
         raise unsupported("SKIPINITIALSCAN")
+    if len(group) > _GROUP_MAX_BYTES:  # It is stored with each term.
+        raise CommandError(f"The ID of a synonym group is limited to {_GROUP_MAX_BYTES} bytes")
     words = [analysis.fold_word(analysis.decode_word(term), schema.language) for term in terms]
     synonyms = catalog.read_synonyms(context, schema).with_terms(group, words)
     await context.update_metadata({catalog.SYNONYMS + schema.name: synonyms.to_bytes()})

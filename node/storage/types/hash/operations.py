@@ -48,6 +48,8 @@ DELETED_MAX_FIELDS = 1024
 DRAWS_MAX = 64
 """The limit on retries after drawing expired fields. If most fields just expired, a sample may be too small."""
 
+_REPEATED_KEY_MAX_BYTES = 1024
+
 # Lookups
 
 
@@ -335,8 +337,10 @@ def _expire_lazily(db: Database, key: bytes, value: Hash, fields: list[bytes]) -
     """Like `_expired`, but a primary also deletes them, with one event for all."""
     expired = _expired(db, value, fields)
     if expired and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
-        for index, field in enumerate(expired):
-            _expire(db, key, value, [field], () if index else expired)
+        # As in Redis, each field gets its own HDEL, unless that would repeat a long key.
+        batches = [[field] for field in expired] if len(key) <= _REPEATED_KEY_MAX_BYTES else [[*expired]]
+        for index, batch in enumerate(batches):
+            _expire(db, key, value, batch, () if index else expired)
     return expired
 
 

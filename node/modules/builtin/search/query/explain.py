@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from pyredis_cluster.node.modules.api import decode_text
+from pyredis_cluster.node.modules.api import check_reply_size, decode_text
 
 from ..analysis import STEM_MARK
 from ..schema import Schema
@@ -28,7 +28,16 @@ def explain_plan(schema: Schema, plan: nodes.Plan) -> str:
 
 
 def _enclose(name: str, lines: Iterable[str]) -> list[str]:
-    return [name + "{", *("  " + line for line in lines), "}"]
+    return [name + "{", *_collect("  " + line for line in lines), "}"]
+
+
+def _collect(lines: Iterable[str]) -> list[str]:
+    """List lines up to the client's output limit. Each may repeat long names of fields."""
+    found, size_bytes = [], 0
+    for line in lines:
+        found.append(line)
+        check_reply_size(size_bytes := size_bytes + len(line))
+    return found
 
 
 def _explain(schema: Schema, node: nodes.Clause) -> list[str]:
@@ -55,7 +64,7 @@ def _explain(schema: Schema, node: nodes.Clause) -> list[str]:
 def _explain_words(schema: Schema, node: nodes.Words) -> list[str]:
     scope = "" if node.fields is schema.text_fields else f"@{decode_text(b'|'.join(node.fields)) or 'NULL'}:"
     expanded = [term.replace(STEM_MARK, "+") + "(expanded)" for term in node.terms[1:]]
-    lines = [scope + each for each in (*node.terms[:1], *expanded, *map(_explain_pattern, node.patterns))]
+    lines = _collect(scope + each for each in (*node.terms[:1], *expanded, *map(_explain_pattern, node.patterns)))
     return _enclose(scope + "UNION ", lines) if expanded else lines
 
 

@@ -17,6 +17,7 @@ from .request import Query
 from .syntax import NAME, QUERY_BYTES_MAX, error_at, parse_syntax
 
 DEPTH_MAX: Final = 128
+SYNONYMS_MAX: Final = 100_000
 
 _NAME: Final = re.compile(NAME)
 
@@ -57,6 +58,7 @@ class _Builder:
         self._schema = schema
         self._query = query
         self._synonyms = synonyms
+        self._synonym_count = 0
         self._stop_words = frozenset() if query.keeps_stop_words else schema.stop_words
         self._language = query.language or schema.language
         self._foldings = [self._language, *(FOLDINGS if schema.language_field else [schema.language])]
@@ -158,7 +160,11 @@ class _Builder:
             if any("NOSTEM" not in self._schema.fields[name].flags for name in fields):
                 root = stem(terms[0], self._language)
                 terms += [STEM_MARK + root, root]
-            terms += self._synonyms.find(fold_word(word, self._schema.language))
+            synonyms = self._synonyms.find(fold_word(word, self._schema.language))
+            self._synonym_count += len(synonyms)
+            if self._synonym_count > SYNONYMS_MAX:
+                raise CommandError(f"The words of the query have more than {SYNONYMS_MAX} synonyms")
+            terms += synonyms
         return Words(fields, [*dict.fromkeys(terms)])
 
     def _build_phrase(self, text: str, fields: Sequence[bytes]) -> Clause | None:

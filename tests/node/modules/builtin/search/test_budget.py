@@ -76,3 +76,11 @@ def test_key_can_be_in_a_limited_number_of_indexes(node: Node) -> None:
     assert {create(n, "a:", "a:b:") for n in range(32)} | {create(n, f"{n}:") for n in range(32, 70)} == {b"OK"}
     for prefix in ("", "a", "a:", "a:c"):
         assert "at most 32 indexes" in str(create("last", prefix))
+
+
+def test_synonyms_cannot_multiply_a_request(node: Node) -> None:
+    words = WORDS.split(",")
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "f", "TEXT")
+    assert "limited to 256 bytes" in str(ask(node, "FT.SYNUPDATE", "idx", "g" * 257, *words))
+    assert ask(node, "FT.SYNUPDATE", "idx", "g" * 256, *words) == b"OK"
+    assert "more than 100000 synonyms" in str(ask(node, "FT.SEARCH", "idx", " ".join(words[:101])))
