@@ -14,7 +14,16 @@ from .command import Command
 if TYPE_CHECKING:
     from .blocking import Blocking
     from .client import BlockedState, Client
-    from .output_limits import OutputLimits
+    from .connection import Connection
+
+
+class OutputLimiter(Protocol):
+    """Applies client-output-buffer-limit. See `output_limits`."""
+
+    def reply_max_bytes(self, client: Client) -> int: ...
+    def admit_reply(self, client: Client, size_bytes: int) -> None: ...
+    def check(self, connection: Connection, coming_bytes: int = 0) -> bool: ...
+    def disconnect(self, connection: Connection) -> None: ...
 
 
 class Executor(Protocol):
@@ -22,7 +31,7 @@ class Executor(Protocol):
 
     blocking: Blocking
     caller: Client | None
-    output_limits: OutputLimits
+    output_limits: OutputLimiter
     router: Router | None
 
     def check_admission(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None: ...

@@ -7,7 +7,7 @@ The hash of `bytes` has a secret.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, MutableMapping
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 V = TypeVar("V")
 
@@ -37,6 +37,9 @@ class IntDict(MutableMapping[int, V]):
 
     def __getitem__(self, key: int) -> V:
         return self.encoded[key.to_bytes(KEY_BYTES)]
+
+    def get(self, key: int, default: Any = None) -> Any:
+        return self.encoded.get(key.to_bytes(KEY_BYTES), default)
 
     def __setitem__(self, key: int, value: V) -> None:
         self.encoded[key.to_bytes(KEY_BYTES)] = value

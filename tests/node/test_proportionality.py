@@ -257,9 +257,13 @@ def test_extreme_arguments_cost_in_proportion_and_reach_every_copy(deployment: D
     command = deployment.primary.server.table.original[name.encode()]
     valid = deployment.find_valid_calls(command)
     assert bool(valid) is not bool(NEEDS_STATE.fullmatch(name)), "no generated call gets past argument parsing"
-    has_repeated = False
+    has_repeated, tried = False, set()
     for ordinary, at in list_arguments(command, valid or extreme_calls.derive_calls(command)):
-        for call in (*extreme_calls.exaggerate(ordinary, at), *extreme_calls.repeat(ordinary, at, REPEATS)):
+        extremes = [
+            call for call in extreme_calls.exaggerate(ordinary, at) if (at, *call[at - 1 : at + 1]) not in tried
+        ]
+        tried.update((at, *call[at - 1 : at + 1]) for call in extremes)
+        for call in (*extremes, *extreme_calls.repeat(ordinary, at, REPEATS)):
             if command.takes(len(call)):
                 reply = deployment.check(command, ordinary, call)
                 has_repeated |= len(call) > REPEATS and is_parsed(reply)

@@ -37,8 +37,7 @@ from ..client import (
 )
 from ..command import NO_MULTI, Command
 from ..context import NodeContext
-from ..interfaces import Router
-from ..output_limits import OutputLimits
+from ..interfaces import OutputLimiter, Router
 from ..scope import SPANS_SHARDS, serves_database
 from .cross_protocol import HTTP_WORDS, HttpRequests
 from .partial_writes import journal_written_keys
@@ -115,7 +114,7 @@ class Dispatcher:
     )
 
     def __init__(
-        self, context: NodeContext, reactor: Reactor, users: Users, output_limits: OutputLimits, hooks: DispatchHooks
+        self, context: NodeContext, reactor: Reactor, users: Users, output_limits: OutputLimiter, hooks: DispatchHooks
     ) -> None:
         self._clock = context.clock
         self._keyspace = context.keyspace

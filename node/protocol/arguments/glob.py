@@ -91,6 +91,9 @@ def _compile(pattern: bytes, nocase: bool) -> Matcher:
     inner = [*filter(None, inner)]
     if not inner and not suffix:
         return (lambda string: string.startswith(prefix)) if prefix else bool
+    if not inner:
+        length_min = len(prefix) + len(suffix)
+        return lambda string: string.endswith(suffix) and string.startswith(prefix) and len(string) >= length_min
     if len(inner) == 1 and not prefix and not suffix:
         return methodcaller("count", inner[0])
 

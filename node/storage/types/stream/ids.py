@@ -13,6 +13,7 @@ from pyredis_cluster.node.native.binding import overridden_in_c
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.protocol.reply import array, bulk, bulk_array
 
+from ...int_dict import KEY_BYTES
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entry
 from .groups import Group
 
@@ -98,7 +99,7 @@ def format_entry(entry_id: int, entry: Entry) -> bytes:
 
 def claim_command(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id: int) -> list[bytes]:
     """Return the XCLAIM command that recreates a pending entry on a replica or in the AOF."""
-    consumer, when_ms, count = group.pending[entry_id]
+    consumer, when_ms, count = group.pending.encoded[entry_id.to_bytes(KEY_BYTES)]
     return [
         b"XCLAIM", name, group_name, consumer.name, b"0", format_id(entry_id), b"TIME", b"%d" % when_ms,
         b"RETRYCOUNT", b"%d" % count, b"FORCE", b"JUSTID", b"LASTID", format_id(last_id),
