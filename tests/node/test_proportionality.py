@@ -184,7 +184,7 @@ class Deployment:
         for template in [*samples, *extreme_calls.derive_calls(command)]:
             for call in extreme_calls.assign_keys(template, keys):
                 self.prepare(command, call)
-                if not is_error(self.run(command, call)):
+                if is_parsed(self.run(command, call)):
                     keys.sort(key=lambda key: key not in call)
                     valid[call] = None
                     break

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from time import thread_time
 
 import pytest
+from pyredis_cluster.node.storage.expiry_index import BUCKET_SHIFT
 
 from tests.support.node import Node
 
@@ -17,13 +18,14 @@ TABLE_SIZE = 1 << 14
 """That of a dict with the result of `choose_numbers`."""
 
 
-def choose_numbers() -> list[int]:
-    """Return numbers that occupy the places where a dict looks for 0."""
-    numbers, place = [TABLE_SIZE], 1
+def choose_numbers(target: int) -> list[int]:
+    """Return numbers that occupy the places where a dict looks for `target`, which is a multiple of its size."""
+    numbers, place, perturbation = {TABLE_SIZE: None}, 0, target
     while len(numbers) < TABLE_SIZE // 2:
-        numbers.append(place)
-        place = (5 * place + 1) % TABLE_SIZE
-    return numbers
+        perturbation >>= 5
+        place = (5 * place + perturbation + 1) % TABLE_SIZE
+        numbers[place + TABLE_SIZE] = None
+    return [target + number for number in numbers]
 
 
 def deliver_entries(is_hostile: bool) -> Calls:
@@ -37,24 +39,16 @@ def deliver_entries(is_hostile: bool) -> Calls:
 
 
 def expire_fields(is_hostile: bool) -> Calls:
-    first = 1 << 36  # It has the same place as 0, and soon the same sequence of places.
-    numbers = choose_numbers()
-    yield from (("HSETEX", "h", "PXAT", first + n << 8, "FIELDS", 1, n, 1) for n in numbers)
-    for _ in range(40):
-        yield (
-            "HPEXPIREAT",
-            "h",
-            first * (1 if is_hostile else 3) + (0 if is_hostile else 1) << 8,
-            "FIELDS",
-            1000,
-            *numbers[-1:] * 1000,
-        )
+    target = 1 << 36
+    buckets = [*choose_numbers(target), target if is_hostile else target + TABLE_SIZE]
+    yield from (("HSETEX", "h", "PXAT", bucket << BUCKET_SHIFT, "FIELDS", 1, bucket, 1) for bucket in buckets)
+    for _ in range(20):
+        yield "HSETEX", "h", "PXAT", buckets[-1] << BUCKET_SHIFT, "FIELDS", 1000, *["field", 1] * 1000
 
 
 def add_samples(is_hostile: bool) -> Calls:
-    numbers = choose_numbers()
     yield "TS.ADD", "t", 1 << 40, 1, "DUPLICATE_POLICY", "LAST"
-    times = [*numbers, *[0 if is_hostile else TABLE_SIZE] * 20_000]
+    times = [*choose_numbers(0), *[0 if is_hostile else TABLE_SIZE] * 20_000]
     yield "TS.MADD", *(word for time in times for word in ("t", time, 1))
 
 

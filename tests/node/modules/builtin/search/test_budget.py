@@ -36,7 +36,7 @@ def read_status(node: Node) -> tuple[int, int, bytes]:
         (HASH, "f", "TEXT WITHSUFFIXTRIE", 30),
         (HASH, "f", "TAG SORTABLE NOINDEX", 30),
         (JSON, "$.n", "NUMERIC", 100),
-        (JSON, "$[" + "'f'," * 20 + "'f']", "TAG", 1),
+        ((*JSON[:3], json.dumps({"f": WORDS})), "$[" + "'f'," * 20 + "'f']", "TAG", 1),
         (JSON, "$.v[*]", VECTOR, 1),
     ],
     ids=["tags", "text", "sort keys", "numbers", "path", "vectors"],
