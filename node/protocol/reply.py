@@ -28,6 +28,8 @@ EMPTY_ARRAY = b"*0\r\n"
 NO_REPLY = b""
 """Send nothing now, because the client is blocked or the command replies by other means."""
 
+_STRINGS = (bytes, bytearray)
+
 LARGE_REPLY_BYTES = 64 << 10
 """Smaller replies are built without consulting a limit."""
 
@@ -105,7 +107,8 @@ def bulk_array(values: Sequence[bytes | bytearray]) -> bytes:
 @overridden_in_c("nullable_array")
 def nullable_array(values: Sequence[object], null: bytes) -> bytes:
     """Encode an array of bulk strings, with `null` for each value that is not a string."""
-    return array(collect(bulk(value) if isinstance(value, bytes | bytearray) else null for value in values))
+    check_reply_size(sum([len(value) for value in values if isinstance(value, _STRINGS)]))
+    return array([bulk(value) if isinstance(value, _STRINGS) else null for value in values])
 
 
 @overridden_in_c("scored_array")

@@ -20,6 +20,7 @@ from pyredis_cluster.node.commands.docs import arguments_of
 from pyredis_cluster.node.execution.client import CLIENT_PRIMARY
 from pyredis_cluster.node.execution.command import Command
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
+from pyredis_cluster.node.native.binding import native
 from pyredis_cluster.node.persistence.rdb.load import load_entries
 from pyredis_cluster.node.persistence.rdb.reader import SnapshotReader
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
@@ -37,13 +38,13 @@ pytestmark = pytest.mark.exhaustive
 LIMITS = {"maxmemory": "2mb", "client_output_buffer_limit": "normal 1mb 0 0", "lua_memory_max": "2mb"}
 APPLICATION = b"ACL SETUSER app on nopass ~* &* +@all -@admin -@dangerous"
 
-MEMORY_BASE_BYTES = 8 << 20
+MEMORY_BASE_BYTES = (8 if native else 12) << 20
 """What the limits allow, with a few copies."""
 MEMORY_PER_REQUEST_BYTE = 100
 MEMORY_PER_ARGUMENT_BYTES = 500
 
 STEPS_BASE = 100_000
-STEPS_PER_REQUEST_BYTE = 1
+STEPS_PER_REQUEST_BYTE = 1 if native else 10  # Pure Python loops over the bytes of a key to find its slot.
 STEPS_PER_ARGUMENT = 40
 STEPS_PER_KEY = 20 * ELEMENTS
 """A step is the CPU time of one iteration in `measure_step_seconds`."""

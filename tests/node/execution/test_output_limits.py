@@ -102,8 +102,8 @@ def test_write_that_would_repeat_data_beyond_the_limit_has_no_effect(node: Node,
 
 
 def test_limit_of_a_read_does_not_apply_to_its_journal_entries_and_events(node: Node, client: Client) -> None:
-    key = "k" * 2 * LIMIT_BYTES
-    node.ask("CONFIG", "SET", "notify-keyspace-events", "KEA")
+    key = "k" * 70_000
+    node.ask("CONFIG", "SET", "notify-keyspace-events", "KEA", "client-output-buffer-limit", "normal 1000 0 0")
     node.ask("PSUBSCRIBE", "*", client=node.connect())
     node.ask("SET", key, 1, "PX", 1)
     node.advance(10)
@@ -122,7 +122,7 @@ def test_reply_is_bounded_without_a_configured_limit(
     node: Node, client: Client, maxmemory: str, limit_bytes: int
 ) -> None:
     node.ask("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0", "maxmemory", maxmemory)
-    assert send(node, client, "MGET" + " string" * 1100, "PING") < limit_bytes + 4 * MEGABYTE
+    assert send(node, client, "MGET" + " string" * 1100, "PING") < MEGABYTE
     assert client.out.startswith(b"-ERR the reply would be larger than %d bytes" % limit_bytes)
     assert client.out.endswith(b"+PONG\r\n")
 
@@ -149,8 +149,9 @@ def test_long_names_are_not_journaled_for_each_of_many_entries(node: Node) -> No
     node.ask("XREADGROUP", "GROUP", "group", "short", "STREAMS", "s", ">")
     assert "shorter names" in node.error("XCLAIM", "s", "group", LARGE, 0, *ids)
     assert "shorter names" in node.error("XAUTOCLAIM", "s", "group", LARGE, 0, 0)
-    node.ask("HSETEX", LARGE, "PX", 1, "FIELDS", 2, "a", 1, "b", 1)
+    key = b"k" * 2000
+    node.ask("HSETEX", key, "PX", 1, "FIELDS", 2, "a", 1, "b", 1)
     node.advance(10)
     node.propagated()
-    assert node.ask("HMGET", LARGE, "a", "b") == [None, None]
-    assert node.propagated() == [[b"HDEL", LARGE, b"a", b"b"]]
+    assert node.ask("HMGET", key, "a", "b") == [None, None]
+    assert node.propagated() == [[b"HDEL", key, b"a", b"b"]]

@@ -16,17 +16,16 @@ def combine_bits(operation: int, values: list[bytes | bytearray], size: int) -> 
     """Apply `OPERATIONS[operation]` to `values` and return a result of `size` bytes. O(n)."""
     name = OPERATIONS[operation]
     # Little-endian, so that shorter strings are padded with zeros at the end.
-    numbers = [int.from_bytes(value, "little") for value in values]
-    first, *others = numbers
-    found = first
+    others = (int.from_bytes(value, "little") for value in values)  # One at a time, because keys can repeat.
+    found = first = next(others)
     if name in (b"and", b"xor"):
         for number in others:
             found = found & number if name == b"and" else found ^ number
     elif name == b"not":
         found = first ^ (1 << size * 8) - 1
     else:
-        union = twice = 0
-        for number in numbers if name in (b"or", b"one") else others:
+        union, twice = first if name in (b"or", b"one") else 0, 0
+        for number in others:
             twice |= union & number
             union |= number
         found = {
