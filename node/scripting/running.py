@@ -334,9 +334,8 @@ class ScriptRunner:
 
     def admit_reply(self, size_bytes: int) -> bool:
         assert self.caller is not None
-        if (connection := self.caller.connection) is not None:
-            connection.hooks.check_output(connection, size_bytes)
-        return connection is None or not connection.closed
+        connection = self.caller.connection
+        return connection is None or self.caller.dispatcher.output_limits.check(connection, size_bytes)
 
     def setresp(self, version: int) -> None:
         self._client.resp = RESP3 if version == 3 else RESP2

@@ -9,14 +9,14 @@ BCAST reports only the keys that the client's user may read. Other modes report 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 import hiredis
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError, as_text
-from ...protocol.reply import RESP2, RESP3, bulk, bulk_array, integer
+from ...protocol.reply import RESP2, RESP3, bulk, encode_message, integer
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.observer import Event
 from ...storage.keyspace.slots import key_slot
@@ -29,6 +29,7 @@ from ..interfaces import Principal
 CHANNEL = b"__redis__:invalidate"
 """The channel on which a RESP2 redirect target receives invalidations."""
 
+PREFIXES_MAX = 1024
 EVICTION_BATCH_MAX = 100
 """The most keys evicted from the table in one call when it is over its limit."""
 
@@ -184,7 +185,7 @@ class Tracking:
         for tracked in holders:
             is_tracking = tracked.client.tracking is tracked and not tracked.is_broadcast
             if is_tracking and not (tracked.no_loop and tracked is author):
-                self.invalidate(tracked, bulk_array([key]))
+                self.invalidate(tracked, encode_message([key]))
 
     @property
     def _author(self) -> TrackingState | None:
@@ -225,7 +226,7 @@ class Tracking:
                         for (key, database), author in changed.items()
                         if author is not audience and (user.reads_all_data or user.can_read(key, database))
                     }
-                    messages[audience] = bulk_array([*keys]) if keys else b""
+                    messages[audience] = encode_message([*keys]) if keys else b""
                 if messages[audience]:
                     self.invalidate(tracked, messages[audience])
 
@@ -249,7 +250,7 @@ class Tracking:
         idle = [each for each in connections if each is not None and not each.has_pending_replies]
         for tracked, lost in held.items():
             if tracked.client.tracking is tracked:
-                self.invalidate(tracked, bulk_array(lost))
+                self.invalidate(tracked, encode_message(lost))
         self._invalidate_all(broadcast)
         for connection in idle:
             connection.flush()
@@ -299,8 +300,10 @@ class Tracking:
         return False
 
 
-def check_prefixes(known: Iterable[bytes], wanted: Sequence[bytes]) -> None:
-    """Raise CommandError if a `wanted` prefix overlaps another one or a `known` one."""
+def check_prefixes(known: Collection[bytes], wanted: Sequence[bytes]) -> None:
+    """Raise CommandError if a `wanted` prefix overlaps another one or a `known` one, or if they are too many."""
+    if len(known) + len(wanted) > PREFIXES_MAX:  # This check is quadratic, and every write compares each prefix.
+        raise CommandError(f"A client can track at most {PREFIXES_MAX} prefixes: use fewer, shorter ones")
     for index, prefix in enumerate(wanted):
         for other in known:
             if prefix.startswith(other) or other.startswith(prefix):
