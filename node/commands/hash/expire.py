@@ -17,11 +17,8 @@ from ...protocol.errors import CommandError, NotIntegerError, as_text
 from ...protocol.reply import ONE, ZERO, array, integer
 from ...storage.keyspace.observer import SubkeyEvent
 from ...storage.types.hash import operations as hashes
-from ...storage.types.hash.value import KEEP_TTL, NO_FIELD, NO_TTL
+from ...storage.types.hash.value import KEEP_TTL, NO_FIELD, NO_TTL, TIME_MAX_MS
 from ..generic.expire import TIME_UNITS, Conditions, TimeUnit, invalid_time
-
-TIME_MAX_MS = (1 << 46) - 1
-"""The latest allowed expiry time (Redis: HFE_MAX_ABS_TIME_MSEC)."""
 
 CONDITION_NOT_MET, TTL_SET, DELETED = map(integer, (0, 1, 2))
 """The replies of the HEXPIRE family for an existing field."""

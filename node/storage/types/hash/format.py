@@ -23,10 +23,10 @@ from ..readers import CHUNK_ELEMENTS, PartsReader, StringsReader, read_blob, wri
 from ..rewrite import batched_commands, batches
 from ..sizes import extrapolate, mapping_bytes, ttl_bytes
 from . import templates
-from .value import LISTPACK, LISTPACK_EX, Hash
+from .value import LISTPACK, LISTPACK_EX, TIME_MAX_MS, Hash
 
-TIME_MAX_MS: Final = (1 << 48) - 1
-"""Redis: EB_EXPIRE_TIME_MAX."""
+STORED_TIME_MAX_MS: Final = (1 << 48) - 1
+"""The latest expiry time of a field in a file (Redis: EB_EXPIRE_TIME_MAX)."""
 
 _VALKEY_NO_TTL: Final = -1
 _BLOB_DECODERS: Final = {
@@ -138,7 +138,7 @@ def _load_with_ttls(rdb_type: int, buffer: bytes, position: int, limits: Limits)
     first_ms = 1
     if rdb_type in (rdb.TYPE_HASH_METADATA, rdb.TYPE_HASH_LISTPACK_EX):
         first_ms, position = rdb.read_int64(buffer, position)
-        if not 0 <= first_ms <= TIME_MAX_MS + 1:
+        if not 0 <= first_ms <= STORED_TIME_MAX_MS + 1:
             raise RdbFormatError("earliest expiry time of a hash is out of range", position)
     if rdb_type in (rdb.TYPE_HASH_LISTPACK_EX, rdb.TYPE_HASH_LISTPACK_EX_PRE_GA):
         return read_blob(buffer, position, lambda blob: _build_from_triples(listpack.decode(blob), limits))
@@ -164,9 +164,10 @@ def _build_with_ttls(
         raise RdbFormatError("duplicate hash fields")
     if not entries:
         return None
-    if min(expiries.values()) < 0 or max(expiries.values()) > TIME_MAX_MS:
+    if min(expiries.values()) < 0 or max(expiries.values()) > STORED_TIME_MAX_MS:
         raise RdbFormatError("expiry time of a hash field is out of range")
-    times = [item for item in expiries.items() if item[1]]
+    # A rewrite or a migration repeats each time with HPEXPIREAT, which would reject a later one.
+    times = [(field, min(when_ms, TIME_MAX_MS)) for field, when_ms in expiries.items() if when_ms]
     return Hash.of(entries.items(), limits.hash_max_listpack_entries, limits.hash_max_listpack_value, times)
 
 

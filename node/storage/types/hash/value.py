@@ -26,6 +26,9 @@ NO_FIELD = -2
 KEEP_TTL = -3
 """As the expiry time of a write, this leaves any TTL unchanged."""
 
+TIME_MAX_MS = (1 << 46) - 1
+"""The latest expiry time of a field, in the year 4199 (Redis: HFE_MAX_ABS_TIME_MSEC)."""
+
 
 class HashLimits(Protocol):
     """The directives that determine a hash's encoding. `Config` provides them."""
