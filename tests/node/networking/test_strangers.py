@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
@@ -111,6 +112,20 @@ def test_reset_does_not_discard_pending_replies(node: InProcessNode) -> None:
         _, sock = connect(node, stack)
         sock.sendall(b"AUTH right\r\nSETRANGE k 2000000 x\r\nGET k\r\nRESET\r\nPING\r\n")
         assert receive_all(node, sock).endswith(b"x\r\n+RESET\r\n-NOAUTH Authentication required.\r\n")
+
+
+def test_protected_mode_rejects_other_hosts_until_there_is_a_password(node: InProcessNode) -> None:
+    def is_served(host: str) -> bool:
+        near, far = socket.socketpair()
+        listener = Mock(path=None, is_tls=False)
+        with near, far:
+            node.server.listeners.on_accepted(near, (host, 5), listener)
+            assert listener.serve.called or far.recv(100).startswith(b"-DENIED")
+        return bool(listener.serve.called)
+
+    assert is_served("10.0.0.1")
+    assert node.exchange(b"ACL SETUSER default nopass\r\n") == b"+OK\r\n"
+    assert [is_served(host) for host in ("10.0.0.1", "2001:db8::1", "127.0.0.1", "::1")] == [False, False, True, True]
 
 
 def test_stranger_loses_its_place_at_maxclients(node: InProcessNode) -> None:

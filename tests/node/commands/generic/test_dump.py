@@ -231,6 +231,14 @@ def test_migrate_authenticates(filled: Any, options: tuple[str, ...], auth: list
         filled.server.migrate_links.close()
 
 
+def test_migrate_never_sends_masterauth(filled: Any) -> None:
+    filled.ask("CONFIG", "SET", "masterauth", "secret")
+    with target() as remote:
+        assert filled.ask("MIGRATE", "127.0.0.1", remote.port, "list", 0, 5000) == b"OK"
+        assert not any(b"secret" in command for command in remote.commands)
+        filled.server.migrate_links.close()
+
+
 def test_migrate_keeps_the_keys_that_the_target_rejected(filled: Any) -> None:
     def answer(command: list[bytes]) -> bytes:
         return b"-BUSYKEY Target key name already exists.\r\n" if command[1] == b"hash" else b"+OK\r\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import socket
+from hashlib import sha256
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -313,3 +314,27 @@ def test_any_accepted_rules_survive_saving_and_loading(node: Any, tmp_path: Path
             assert read_state(name) == expected, lines
         users.delete([name])
     assert accepted > 100
+
+
+def test_application_has_no_administrative_command(node: Any) -> None:
+    user(node, "~*", "&*", "+@all", "-@admin", "-@dangerous")
+    commands = (
+        *("CONFIG GET *", "CONFIG SET port 1", "CATALOG SET a b", "DEBUG SLEEP 0", "MODULE LOAD m", "SHUTDOWN"),
+        *("REPLICAOF h 1", "SLAVEOF h 1", "FAILOVER", "MIGRATE h 1 k 0 1", "PSYNC ? -1", "SYNC", "REPLCONF capa eof"),
+        *("CLUSTER MEET h 1", "CLUSTER REPLICATE id", "CLUSTER FAILOVER", "CLUSTER RESET", "ACL SETUSER a", "MONITOR"),
+    )
+    for command in commands:
+        assert b"has no permissions" in node.ask("ACL", "DRYRUN", "alice", *command.split()), command
+
+
+def test_off_and_a_new_password_affect_only_later_logins(node: Any) -> None:
+    client = user(node, "+@all")
+    for rules in (["resetpass", ">new"], ["nopass", "off"]):
+        node.ask("ACL", "SETUSER", "alice", *rules)
+        assert node.ask("ACL", "WHOAMI", client=client) == b"alice"
+        assert said(node, node.connect(), "AUTH", "alice", "x").startswith("WRONGPASS")
+
+
+def test_password_is_stored_as_its_hash(node: Any) -> None:
+    node.ask("ACL", "SETUSER", "alice", ">hunter2")
+    assert [*node.server.users.get(b"alice").passwords] == [sha256(b"hunter2").hexdigest().encode()]
