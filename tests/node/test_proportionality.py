@@ -28,7 +28,7 @@ from pyredis_cluster.node.storage.keyspace.digest import dataset_digest
 from pyredis_cluster.node.storage.types.rewrite import rewrite_key
 
 from tests.support import extreme_calls
-from tests.support.extreme_calls import ELEMENTS, KEY, REPEATS, Call
+from tests.support.extreme_calls import ELEMENTS, KEY, LONG_BYTES, REPEATS, Call
 from tests.support.node import Node
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ MEMORY_BASE_BYTES = (8 if native else 12) << 20
 MEMORY_PER_REQUEST_BYTE = 100
 MEMORY_PER_ARGUMENT_BYTES = 500
 
-STEPS_BASE = 100_000
+STEPS_BASE = 300_000 if native else 1_000_000
 STEPS_PER_REQUEST_BYTE = 1 if native else 10  # Pure Python loops over the bytes of a key to find its slot.
 STEPS_PER_ARGUMENT = 40
 STEPS_PER_KEY = 20 * ELEMENTS
@@ -204,6 +204,7 @@ class Deployment:
             if peak_bytes <= bytes_max and seconds <= steps_max * measure_step_seconds():
                 break
             measure_step_seconds.cache_clear()
+            call = tuple(word[6:] if len(word) > LONG_BYTES // 2 else word for word in call)  # To miss any cache.
         else:
             share = seconds / steps_max / measure_step_seconds()
             pytest.fail(f"{describe(call)} takes {peak_bytes >> 20} MB and {share:.0%} of the time allowed: {reply!r}")

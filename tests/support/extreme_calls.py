@@ -79,7 +79,7 @@ _VALUES = {
 
 _SAMPLES = f"""
 ZRANGEBYLEX @zset - + LIMIT 0 1; ZREVRANGEBYLEX @zset + -; ZLEXCOUNT @zset - +; ZREMRANGEBYLEX @zset - [a
-VRANGE @vectorset - + 1; LRANGE @list 0 -1; ZRANGE @zset 0 -1 WITHSCORES; ARGREP @array - + GLOB *x? RE x+ MATCH x
+VRANGE @vectorset - + 1; LRANGE @list 0 -1; ZRANGE @zset 0 -1 WITHSCORES; ARGREP @array 1 + GLOB *x? RE x+ MATCH x
 XADD @stream MAXLEN ~ 10 LIMIT 1 * field 1; XRANGE @stream - + COUNT 1; XPENDING @stream group - + 100 consumer
 XSETID @stream 99-0 ENTRIESADDED 99; XGROUP CREATE @stream other 0 ENTRIESREAD 1; XIDMPRECORD @stream a b 1-1
 XCLAIM @stream group other 0 0-1 9-1; XREADGROUP GROUP group other STREAMS @stream >; XAUTOCLAIM @stream group other 0 0
