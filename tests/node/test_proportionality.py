@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import tracemalloc
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from time import thread_time
 from typing import TypeVar
@@ -200,7 +200,7 @@ class Deployment:
         steps_max += STEPS_PER_KEY * sum(word.startswith(KEY) for word in call)
         for _ in range(ATTEMPTS):  # The first may import a library, or the machine may have slowed down.
             self.prepare(command, ordinary)
-            reply, peak_bytes, seconds = measure(lambda: self.run(command, call))
+            reply, peak_bytes, seconds = measure(partial(self.run, command, call))
             if peak_bytes <= bytes_max and seconds <= steps_max * measure_step_seconds():
                 break
             measure_step_seconds.cache_clear()
