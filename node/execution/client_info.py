@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from ipaddress import IPv4Address, IPv6Address, ip_address
 import sys
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from ..host.allocated import buffer_bytes
 from ..host.system import HOST
