@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from statistics import median
 from time import perf_counter_ns, sleep
 from typing import Any
 from unittest.mock import Mock
@@ -185,7 +186,9 @@ async def test_urgent_work_runs_between_few_busy_connections() -> None:
             nursery.start_soon(reactor.run)
             await enough.wait()
             nursery.cancel_scope.cancel()
-    assert longest_work(trace[-200:], "u") <= 4 * EVENTS_PER_POLL_MIN
+    # If the process is preempted during `urgent`, the reactor waits as long again. So one long run proves nothing.
+    runs = "".join(mark[0] for mark in trace[-400:]).split("u")
+    assert median(map(len, runs)) <= 2 * EVENTS_PER_POLL_MIN
 
 
 async def test_task_waiting_on_socket_is_not_starved_by_busy_connections() -> None:

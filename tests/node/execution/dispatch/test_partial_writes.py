@@ -128,7 +128,7 @@ def test_node_exits_if_a_write_to_whole_databases_fails(node: Node, exit_process
 @pytest.mark.parametrize("policy", ["FLUSH", "REPLACE"])
 def test_failed_function_restore_keeps_the_libraries(node: Node, monkeypatch: pytest.MonkeyPatch, policy: str) -> None:
     node.ask("FUNCTION", "LOAD", "#!lua name=lib\nredis.register_function('f', function() return 1 end)")
-    monkeypatch.setattr(ScriptRunner, "loading", Mock(side_effect=MemoryError))
+    monkeypatch.setattr(ScriptRunner, "time_limit", Mock(side_effect=MemoryError))
     assert "internal error" in node.error("FUNCTION", "RESTORE", node.ask("FUNCTION", "DUMP"), policy)
     assert node.ask("FCALL", "f", 0) == 1
 
