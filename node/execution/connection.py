@@ -56,6 +56,10 @@ TIME_SLICE_COMMANDS_MAX = 1024
 TIME_SLICE_OUTPUT_BYTES = 1 << 20
 """A time slice also ends after this much output, so that it is sent and checked against the limits."""
 
+BACKLOG_BYTES = 16 << 20
+BACKLOG_PATIENCE_MS = 1000
+"""With more unsent replies than this, a client's commands wait for as long as the client keeps reading."""
+
 QUEUED_COMMANDS_MAX = 100_000
 QUEUED_BYTES_MAX = 16 << 20
 """Limits on the commands queued behind a blocked one. Beyond them, the socket is not read."""
@@ -98,6 +102,7 @@ class Connection:
 
     __slots__ = (
         "_released_bytes",
+        "_writable_ms",
         "batch_commands",
         "client",
         "clock",
@@ -107,6 +112,7 @@ class Connection:
         "fd",
         "held_bytes",
         "hooks",
+        "is_backlogged",
         "is_throttled",
         "kind",
         "messages",
@@ -142,6 +148,10 @@ class Connection:
         self.closed = False
         self.close_after_reply = False
         self.writing = False
+        self._writable_ms = 0
+        """When the socket last made room for more output, or filled up."""
+        self.is_backlogged = False
+        """Whether commands wait until the client has read more of its replies."""
         self.watching = READABLE
         self.kind = "normal"
         """The client-output-buffer-limit class: normal, replica or pubsub."""
@@ -254,9 +264,9 @@ class Connection:
             return run(client, commands)
         now_ns = HOST.monotonic_ns()
         ends_ns = now_ns + TIME_SLICE_NS
-        output_max_bytes = len(client.out) + TIME_SLICE_OUTPUT_BYTES
+        output_max_bytes = self.unsent_bytes + TIME_SLICE_OUTPUT_BYTES
         done = 0
-        while done < count and now_ns < ends_ns and len(client.out) < output_max_bytes:
+        while done < count and now_ns < ends_ns and self.unsent_bytes < output_max_bytes:
             size = self.batch_commands
             done += run(client, commands if not done and count <= size else commands[done : done + size])
             if client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
@@ -311,7 +321,7 @@ class Connection:
 
     def on_time_slice(self) -> None:
         client, queued = self.client, self.queued
-        if queued and not client.flags & _SUSPENDED and not self.is_throttled:
+        if queued and not client.flags & _SUSPENDED and not self.is_throttled and not self.is_backlogged:
             batch = [queued.popleft() for _ in range(min(TIME_SLICE_COMMANDS_MAX, len(queued)))]
             done = self._run(batch)
             if not client.flags & CLIENT_CLOSING:
@@ -390,11 +400,11 @@ class Connection:
     def send_later(self) -> None:
         """Send the output in a later iteration, once the socket is writable."""
         if not self.writing and not self.closed:
-            self.writing = True
+            self.writing, self._writable_ms = True, self.clock.monotonic_ms
             self._watch()
 
     def on_writable(self) -> None:
-        self.client.last_interaction_ms = self.clock.monotonic_ms
+        self.client.last_interaction_ms = self._writable_ms = self.clock.monotonic_ms
         self.reactor.schedule(self)
 
     @overridden_in_c("connection_flush")
@@ -423,6 +433,8 @@ class Connection:
             out.clear()
             if self.messages and not self._send_messages():
                 return
+            if self.is_backlogged:
+                self.check_backlog()
             if self.writing:
                 self.writing = False
                 self._watch()
@@ -432,10 +444,29 @@ class Connection:
                 self.client.feed.on_drained(self.client)
             return
         del out[:sent]
-        if not self.writing:
-            self.writing = True
-            self._watch()
+        self.send_later()
+        self.check_backlog()
         self.hooks.check_output(self)
+
+    def check_backlog(self) -> None:
+        """Hold back the commands of a client that reads more slowly than they run, so that it stays within its limit.
+
+        A client that does not read at all may be waiting to write the rest of a pipeline, so its commands continue.
+        A gateway applies that rule to its own client, and so is always waited for.
+        """
+        client = self.client
+        is_backlogged = (
+            self.unsent_bytes > BACKLOG_BYTES
+            and self.kind == "normal"
+            and (client.backend is not None or self.clock.monotonic_ms - self._writable_ms < BACKLOG_PATIENCE_MS)
+        )
+        if is_backlogged is not self.is_backlogged:
+            self.is_backlogged = is_backlogged
+            self._watch()
+            if self.queued and not is_backlogged:
+                self.reactor.continue_later(self)
+            if client.frontend is not None:
+                client.frontend.pace_upstreams()
 
     def _send_messages(self) -> bool:
         """Send queued messages for at most one time slice. Return whether all were sent."""
@@ -453,13 +484,14 @@ class Connection:
                 break
         if messages:
             self.send_later()
+            self.check_backlog()
             self.hooks.check_output(self)
         return not messages
 
     def _watch(self) -> None:
         """Update the events that the reactor watches for."""
         events = WRITABLE if self.writing else 0
-        if self.client.flags & CLIENT_FORWARDING or self.is_throttled:
+        if self.client.flags & CLIENT_FORWARDING or self.is_throttled or self.is_backlogged:
             events = events or NO_EVENTS
         elif not self.close_after_reply:
             unread = self.parser.error is not None or (self.client.flags & CLIENT_BLOCKED and self._is_full())

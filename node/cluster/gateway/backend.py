@@ -36,7 +36,7 @@ from ...execution.pausing import PausePurpose
 from ...execution.pubsub.channels import PubSub
 from ...host.system import HOST
 from ...protocol.errors import TEMPORARY_CODES, CommandError, RedirectError, SyntaxError_
-from ...protocol.reply import NO_REPLY, OK, RESP2, RESP3
+from ...protocol.reply import LARGE_REPLY_BYTES, NO_REPLY, OK, RESP2, RESP3
 from ...storage.keyspace.watch import Watch
 from ..cluster import Cluster
 from . import identity
@@ -88,7 +88,7 @@ class Backend:
         self._skipped = 0
 
     def run(self, client: Client, commands: list[Args]) -> int:
-        """Run commands until the client blocks or closes, and return how many were consumed."""
+        """Run commands until the client blocks, closes or has much output, and return how many were consumed."""
         names = [args[0] for args in commands]
         names.append(CONTROL)
         done, count = 0, len(commands)
@@ -108,6 +108,9 @@ class Backend:
                     is_short = client.blocked.kind in ("pause", "deferred")
                     if not is_short or self._blocking.pauses.has(PausePurpose.CLIENT):
                         self._send(Frame.BLOCKED)
+                    break
+                elif self._connection.unsent_bytes >= LARGE_REPLY_BYTES:
+                    self._send(Frame.PROGRESS)
                     break
         return done
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Protocol, TypeVar
 
 from .protocol import Args, Rejection
@@ -31,15 +31,20 @@ class Batch:
     node: str
     commands: list[Args]
     is_streamed: bool = False
-    """Whether replies go straight to the client rather than into `replies`."""
+    """Whether replies go straight to the client rather than into `chunks`."""
     outcome: Outcome = Outcome.UNSENT
-    replies: bytes = b""
+    chunks: list[bytes] = field(default_factory=list)
+    """The replies as they arrived. Each chunk has one or more complete replies."""
     has_streamed: bool = False
     has_blocked: bool = False
     rejection: Rejection | None = None
     covered_slots: int = 0
     connect_error: str = ""
     """The error with which the node turned the connection away, for example at `maxclients`."""
+
+    @property
+    def replies(self) -> bytes:
+        return b"".join(self.chunks)
 
     @property
     def has_run(self) -> bool:
@@ -56,7 +61,10 @@ class Wait(enum.Enum):
 
 
 Operation = Generator[list[Batch] | Wait, Any, T]
-"""Yielding a list sends its batches, at most one per node, and waits for all their outcomes."""
+"""Yielding a list sends its batches, at most one per node, and waits for all their outcomes.
+
+If a read's replies have together exceeded the client's output limit, the `yield` raises CommandError.
+"""
 
 
 class Disconnect(Exception):

@@ -19,7 +19,7 @@ from ...config.config import Config
 from ...execution.command import Command
 from ...host.clock import Clock
 from ...protocol.errors import CommandError, as_text
-from ...protocol.reply import OK, Resp2, array, bulk_array, integer
+from ...protocol.reply import LARGE_REPLY_BYTES, OK, Resp2, array, bulk_array, integer
 from .effects import Batch, Disconnect, Operation, Outcome, SlotOwners, Wait
 from .protocol import Args, control
 from .routes import Route
@@ -158,7 +158,8 @@ class Forwarder:
                 is_repeatable=not is_write,
                 controls=lambda node: [_DRY_RUN] if is_dry_run else [],
             )
-            values = _decode(batch.replies)
+            values = _decode(batch.chunks)
+            batch.chunks.clear()
             replies.update(zip(slots[:count], values, strict=True))
             if is_write:
                 self.record_writes(batch.node, slot_set.mask_of(slots[:count]))
@@ -176,7 +177,8 @@ class Forwarder:
             _, batch = yield from self.send(_first(slots), [args], is_repeatable=True, controls=controls)
             if is_error(batch.replies):
                 return batch.replies
-            values += _decode(batch.replies)
+            values += _decode(batch.chunks)
+            batch.chunks.clear()
             slots &= ~batch.covered_slots
         if command.name == "dbsize":
             return integer(sum(values))
@@ -202,7 +204,7 @@ class Forwarder:
                     _, batch = yield from self.send(
                         _first(pending), [args], is_repeatable=is_dry_run, controls=controls
                     )
-                    _raise_first_error(_decode(batch.replies))
+                    _raise_first_error(_decode(batch.chunks))
                 except CommandError:
                     if flushed:
                         raise Disconnect(_PARTLY_APPLIED) from None
@@ -302,10 +304,14 @@ def _nodes(batches: Sequence[Batch]) -> set[str]:
     return {batch.node for batch in batches}
 
 
-def _decode(replies: bytes) -> list[Any]:
+def _decode(chunks: list[bytes]) -> list[Any]:
     reader = hiredis.Reader(notEnoughData=Ellipsis)
-    reader.feed(replies)
-    return [*iter(reader.gets, Ellipsis)]
+    values: list[Any] = []
+    for chunk in chunks:
+        for start in range(0, len(chunk), LARGE_REPLY_BYTES):  # The reader copies all that it is fed.
+            reader.feed(chunk[start : start + LARGE_REPLY_BYTES])
+            values += iter(reader.gets, Ellipsis)
+    return values
 
 
 def _raise_first_error(values: list[Any]) -> None:
@@ -321,7 +327,7 @@ def _to_error(reply: hiredis.ReplyError) -> CommandError:
 
 def _merge(command: Command, replies: list[bytes]) -> bytes:
     """Combine the successful replies of several nodes to the same command."""
-    values = _decode(b"".join(replies))
+    values = _decode(replies)
     match command.name:
         case "wait":
             return integer(min(values))

@@ -9,8 +9,8 @@ from ...execution.acl.users import node_credentials
 from ...execution.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
 from ...execution.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ...host.logging import user_data
-from ...protocol.errors import as_text
-from ...protocol.reply import RESP2
+from ...protocol.errors import CommandError, as_text
+from ...protocol.reply import LARGE_REPLY_BYTES, RESP2
 from .effects import Batch, Disconnect, Wait
 from .protocol import Args, Frame, Handshake, control
 from .session import Session
@@ -54,6 +54,10 @@ class Frontend:
         self._password = b""
         self._held_pushes: list[bytes] | None = None
         self._held_bytes = 0
+        self._collected_bytes = 0
+        """The size of the replies that all nodes have sent for the current command, unless they are streamed."""
+        self._size_error: CommandError | None = None
+        """Set once those replies are too large. The rest is discarded, which keeps the upstream connections usable."""
 
     @property
     def is_broadcasting(self) -> bool:
@@ -86,8 +90,9 @@ class Frontend:
         client, connection = self._client, self._connection
         while not (connection.closed or connection.close_after_reply):
             client.flags &= ~_WAITING
+            error, self._size_error = self._size_error, None
             try:
-                effect = self._effect = self._operation.send(result)
+                effect = self._effect = self._operation.throw(error) if error else self._operation.send(result)
             except StopIteration:
                 self.disconnect(client.close_reason or "access revoked")
                 return
@@ -140,6 +145,7 @@ class Frontend:
     def reply(self, data: bytes) -> None:
         client = self._client
         client.out += data
+        self._collected_bytes = 0
         client.last_interaction_ms = self._client.clock.monotonic_ms
         if self._held_pushes is not None:
             for message in self._held_pushes:
@@ -149,6 +155,12 @@ class Frontend:
             self._held_pushes, self._held_bytes = None, 0
         if len(client.out) > TIME_SLICE_OUTPUT_BYTES:
             self._gateway.reactor.schedule(self._connection)
+            self.pace_upstreams()  # Some may be newer than the backlog.
+
+    def pace_upstreams(self) -> None:
+        """Read from the nodes only while the client keeps up with its replies."""
+        for upstream in self._upstreams.values():
+            upstream.set_reading(not self._connection.is_backlogged)
 
     def hold_pushes(self) -> None:
         if self._held_pushes is None:
@@ -243,12 +255,31 @@ class Frontend:
         if batch.is_streamed:
             batch.has_streamed = True
             self.reply(replies)
-        else:
-            batch.replies += replies
-            self.hold_pushes()  # An invalidation must not overtake the value that it invalidates.
+            return
+        self.hold_pushes()  # An invalidation must not overtake the value that it invalidates.
+        self._collected_bytes += len(replies)
+        if self._admit_collected(self._collected_bytes):
+            batch.chunks.append(replies)
 
-    def on_partial_replies(self, size_bytes: int) -> None:
-        self._gateway.dispatcher.output_limits.check(self._connection, size_bytes)
+    def on_partial_replies(self, upstream: Upstream) -> None:
+        if upstream.batch is None or upstream.batch.is_streamed:
+            self._gateway.dispatcher.output_limits.check(self._connection, upstream.buffered_bytes)
+        elif not self._admit_collected(
+            self._collected_bytes + sum(each.buffered_bytes for each in self._upstreams.values())
+        ):
+            upstream.discard_replies()
+
+    def _admit_collected(self, size_bytes: int) -> bool:
+        """Return whether the current command's replies may reach this size. As on a node, only a read can fail."""
+        if self._size_error is None and size_bytes >= LARGE_REPLY_BYTES:
+            limits, command = self._gateway.dispatcher.output_limits, self._client.command
+            try:
+                limits.admit_reply(self._client, size_bytes)
+            except CommandError as error:
+                self._size_error = error.with_traceback(None)
+                if command is None or not command.is_interruptible:
+                    limits.disconnect(self._connection)
+        return self._size_error is None
 
     def on_frame(self, upstream: Upstream, kind: bytes, payload: bytes) -> None:
         match kind:

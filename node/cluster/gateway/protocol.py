@@ -31,6 +31,8 @@ class Frame:
     """The whole batch ran. Payload: the encoded bitmap of slots that it covered, if it had a scope."""
     REJECTED: Final = b"R"
     """The end of the batch did not run. Payload: a `Rejection` in MessagePack."""
+    PROGRESS: Final = b"G"
+    """The replies so far are complete, so the gateway need not keep them until the batch ends."""
     BLOCKED: Final = b"B"
     """A command of the batch has blocked."""
     PUSH: Final = b"P"
@@ -82,6 +84,11 @@ class FrameParser:
         """The size of what has arrived since the last frame."""
         return len(self._buffer)
 
+    def discard_replies(self) -> None:
+        """Drop what is known to precede the next frame. The replies that come with that frame are then incomplete."""
+        del self._buffer[: self._searched]
+        self._searched = 0
+
     def feed(self, data: bytes) -> list[tuple[bytes, bytes, bytes]]:
         """Return (replies, kind, payload) for each frame that is now complete. O(len(data)), amortized."""
         buffer = self._buffer
@@ -98,7 +105,8 @@ class FrameParser:
             end = payload_start + size
             if len(buffer) < end:
                 return frames
-            frames.append((bytes(buffer[:start]), kind, bytes(buffer[payload_start:end])))
+            with memoryview(buffer) as view:
+                frames.append((bytes(view[:start]), kind, bytes(view[payload_start:end])))
             del buffer[:end]
             self._searched = 0
         self._searched = max(0, len(buffer) - BOUNDARY_BYTES)

@@ -29,8 +29,8 @@ class UpstreamOwner(Protocol):
     def on_replies(self, batch: Batch, replies: bytes) -> None:
         """Handle one or more complete replies."""
 
-    def on_partial_replies(self, size_bytes: int) -> None:
-        """Apply the output limits to the replies of an unfinished batch."""
+    def on_partial_replies(self, upstream: Upstream) -> None:
+        """Apply the output limits to what has arrived since the last frame."""
 
     def on_frame(self, upstream: Upstream, kind: bytes, payload: bytes) -> None:
         """Handle a frame that does not end a batch."""
@@ -74,6 +74,21 @@ class Upstream:
     def is_ready(self) -> bool:
         """Whether the handshake has succeeded."""
         return self._parser is not None
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of what has arrived since the last frame."""
+        return 0 if self._parser is None else self._parser.buffered_bytes
+
+    def discard_replies(self) -> None:
+        """Drop the replies that have arrived since the last frame."""
+        assert self._parser is not None
+        self._parser.discard_replies()
+
+    def set_reading(self, is_reading: bool) -> None:
+        """Start or stop reading from the node."""
+        self._socket.reading = is_reading
+        self._socket.watch()
 
     def connect(self) -> None:
         """Start connecting. A failure may be reported before this returns."""
@@ -128,7 +143,7 @@ class Upstream:
             else:
                 self._owner.on_frame(self, kind, payload)
         if self._parser.buffered_bytes >= LARGE_REPLY_BYTES and self._socket.connected:
-            self._owner.on_partial_replies(self._parser.buffered_bytes)
+            self._owner.on_partial_replies(self)
 
     def _finish_handshake(self, reply: bytes) -> None:
         if reply.startswith(b"+"):

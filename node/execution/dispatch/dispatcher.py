@@ -37,6 +37,7 @@ from ..client import (
     Client,
 )
 from ..command import NO_MULTI, Command
+from ..connection import TIME_SLICE_OUTPUT_BYTES
 from ..context import NodeContext
 from ..interfaces import OutputLimiter, Router
 from ..scope import SPANS_SHARDS, serves_database
@@ -148,7 +149,10 @@ class Dispatcher:
 
     @overridden_in_c("dispatcher_run")
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
-        """Append the replies to `client.out` until the client blocks or closes, and return how many commands ran."""
+        """Append the replies to `client.out`, and return how many commands ran.
+
+        Stop when the client blocks or closes, or when its output fills a time slice.
+        """
         done = 0
         client.running = True
         outer, self.caller = self.caller, client
@@ -173,8 +177,10 @@ class Dispatcher:
                     reply = self.admit_output(client, reply)
                 if reply:
                     client.out += reply
-                elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
-                    break
+                    if len(reply) >= LARGE_REPLY_BYTES and self.has_filled_time_slice(client):
+                        break
+                elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING) or self.has_filled_time_slice(client):
+                    break  # The reply may have been queued among pushes.
         finally:
             client.running, self.caller = False, outer
         client.last_command = client.command or client.last_command
@@ -309,6 +315,12 @@ class Dispatcher:
         """Return a finished reply, or nothing if it does not fit after the earlier ones and closes the connection."""
         connection = client.connection
         return reply if connection is None or self.output_limits.check(connection, len(reply)) else NO_REPLY
+
+    def has_filled_time_slice(self, client: Client) -> bool:
+        """Return whether a client's output should be sent before its next command runs."""
+        if client.connection is None or client.flags & CLIENT_MIGRATION:
+            return False  # Nothing would run the remaining commands.
+        return client.connection.unsent_bytes >= TIME_SLICE_OUTPUT_BYTES
 
     def reject_unknown(self, client: Client, args: list[bytes], error: CommandError) -> bytes:
         """Return the reply to an unknown command, or disconnect a client that speaks HTTP."""

@@ -157,6 +157,7 @@
     X(dispatcher, _reply_to_exception) \
     X(dispatcher, admit_output) \
     X(dispatcher, execute) \
+    X(dispatcher, has_filled_time_slice) \
     X(dispatcher, run) \
     X(entry_writer, encode_in_python) \
     X(journal, _panic) \

@@ -40,7 +40,8 @@ def send(node: Node, client: Client, *lines: str) -> int:
     commands = [line.encode().split() for line in lines]
     tracemalloc.start()
     try:
-        node.server.dispatcher.run(client, commands)
+        while commands and not client.close_reason:
+            del commands[: node.server.dispatcher.run(client, commands)]
         return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

@@ -150,6 +150,11 @@ Py_ssize_t native_run(PyObject *self, PyObject *client, PyObject *commands) {
         } else {
             result = has_flag(client, constants.CLIENT_BLOCKED | constants.CLIENT_CLOSING);
         }
+        if (result == 0 && (PyBytes_GET_SIZE(reply) == 0 || PyBytes_GET_SIZE(reply) >= constants.LARGE_REPLY_BYTES)) {
+            PyObject *is_filled = native_call(self, name_has_filled_time_slice, client, NULL);
+            result = is_filled == NULL ? -1 : is_filled == Py_True;
+            Py_XDECREF(is_filled);
+        }
         Py_XDECREF(reply);
     }
     store_ref(&FIELD(client, client, running), Py_False);

@@ -285,7 +285,6 @@ def test_pipeline_of_large_replies_stops_at_the_gateways_output_limit(gateway: D
     client = gateway.connect("SETRANGE a 100000 x")
     gateway.connect("CONFIG SET client-output-buffer-limit 'normal 50mb 0 0'")
     client.send(*["MGET" + " a" * 10] * 200)
-    while client.read() != CLOSED:
-        pass
-    assert info(gateway.near, "stats")["client_output_buffer_limit_disconnections"] == "1"
+    name = "client_output_buffer_limit_disconnections"
+    wait_until(lambda: info(gateway.near, "stats")[name] == "1", "the client, which does not read, is closed")
     assert int(info(gateway.near, "memory")["used_memory_peak"]) < 100 << 20

@@ -26,6 +26,16 @@ def test_frames_survive_any_packet_boundaries(frames: list[tuple[bytes, bytes, b
     assert [frame for start, end in pairwise(cuts) for frame in parser.feed(stream[start:end])] == frames
 
 
+@given(st.lists(st.tuples(CONTENT, st.sampled_from([Frame.DONE, Frame.PUSH]), CONTENT)), st.integers(1, 40))
+def test_discarding_replies_loses_no_frame(frames: list[tuple[bytes, bytes, bytes]], step: int) -> None:
+    stream = b"".join(replies + encode_frame(BOUNDARY, kind, payload) for replies, kind, payload in frames)
+    parser, found = FrameParser(BOUNDARY), []
+    for start in range(0, len(stream), step):
+        found += parser.feed(stream[start : start + step])
+        parser.discard_replies()
+    assert [frame[1:] for frame in found] == [frame[1:] for frame in frames]
+
+
 @given(st.lists(st.sampled_from(["ran", "lost", "unsent", "MOVED", "ASK", "TRYAGAIN"]), min_size=1), st.booleans())
 def test_write_runs_at_most_once_and_retries_end(events: list[str], is_read: bool) -> None:
     world: Any = SimpleNamespace(monotonic_ms=0, gateway_retry_ms=50, owner=lambda slot: "node")
