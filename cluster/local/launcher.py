@@ -720,7 +720,9 @@ def prepare(
             shutil.copytree(certificates, cluster.directory / TLS_NAME)
         elif tls:
             announced = (value.strip("\"'") for name, value in settings if name in _ANNOUNCED_HOSTS)
-            make_certificates(cluster.directory / TLS_NAME, cluster.host, *filter(None, announced))
+            make_certificates(
+                cluster.directory / TLS_NAME, *map(reachable_host, bind.split()), *filter(None, announced)
+            )
         for index, port in enumerate(ports):
             left = len(ports) - index
             cluster.add_node(

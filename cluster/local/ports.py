@@ -25,7 +25,7 @@ PORT_MAX = 65_535 - BUS_PORT_OFFSET
 # The lowest port and the number of attempts for `--port 0`.
 _CHOSEN_PORT_MIN = 10_000
 _CHOICES_MAX = 200
-_WILDCARD_HOSTS = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1"}
+_WILDCARD_HOSTS = {"0.0.0.0": "127.0.0.1", "*": "127.0.0.1", "::": "::1", "::*": "::1"}
 
 
 class PortTaken(LaunchError):

@@ -158,6 +158,7 @@ class Bus(LocalReplication):
         self._port = port
         self._has_loaded = False
         self._version_warnings = RateLimit(1, WARNING_INTERVAL_MS)
+        self._secret_warnings = RateLimit(1, WARNING_INTERVAL_MS)
         self._peer_warnings = RateLimit(1, WARNING_INTERVAL_MS)
         if not self.keyring.has_secret:
             who = "any host that reaches the bus port" if config.cluster_allow_insecure_bus else "any user of this host"
@@ -377,6 +378,8 @@ class Bus(LocalReplication):
             self.core.stats.dropped[dropped.reason] += 1
             if dropped.reason == "version" and self._version_warnings.acquire(self.now_ms()):
                 log.warning("%s:%d %s.", *source, explain_incompatibility(data[0]))
+            elif dropped.reason == "tag" and self._secret_warnings.acquire(self.now_ms()):
+                log.warning("Ignoring %s:%d, which has another cluster secret or is not a node. %s.", *source, REMEDY)
             return False
         self.core.stats.received_bytes[message.kind] += len(data)
         return True

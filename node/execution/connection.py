@@ -18,6 +18,7 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from ..host.platform import NO_EVENTS, PEER_CLOSED
 from ..host.system import HOST
 from ..native.binding import overridden_in_c
+from ..networking.low_priority import LowPriorityQueue
 from ..networking.reactor import READABLE, WRITABLE, Reactor
 from ..networking.traffic import Stats
 from ..protocol.parser import RequestParser
@@ -60,6 +61,9 @@ QUEUED_COMMANDS_MAX = 100_000
 QUEUED_BYTES_MAX = 16 << 20
 """Limits on the commands queued behind a blocked one. Beyond them, the socket is not read."""
 
+STRANGER_READ_BYTES = 1024
+"""The size of one read before login. It holds a login, but not enough other commands to take long."""
+
 STRANGER_INPUT_MAX_BYTES = 256 * 1024
 STRANGER_COMMANDS_MAX = 2048
 STRANGER_OUTPUT_MAX_BYTES = 64 * 1024
@@ -83,7 +87,7 @@ class CommandRunner(Protocol):
 
 
 class ConnectionHooks(NamedTuple):
-    """What connections report to the layers above."""
+    """What connections need from the layers above."""
 
     on_large_request: Callable[[Client, list[list[bytes]]], None]
     """More of a large request has arrived. If it is complete, it is the first of the commands."""
@@ -91,6 +95,8 @@ class ConnectionHooks(NamedTuple):
     """Applies the memory limits to output that the client has not read."""
     on_tls_failure: Callable[[str, str, bytes], None]
     on_close: Callable[[Client], None]
+    stranger_reads: LowPriorityQueue
+    """Where the reads of all clients that have never logged in wait."""
 
 
 class Connection:
@@ -107,6 +113,7 @@ class Connection:
         "fd",
         "held_bytes",
         "hooks",
+        "is_read_queued",
         "is_throttled",
         "kind",
         "messages",
@@ -159,6 +166,8 @@ class Connection:
         """How much of the end of the output is waiting for a commit."""
         self._released_bytes = 0
         """How much output precedes that, because the socket has not accepted it yet."""
+        self.is_read_queued = False
+        """Whether the socket is readable, and waits in `ConnectionHooks.stranger_reads`."""
         self.is_throttled = False
         """Whether commands wait until the held output has been released."""
 
@@ -166,6 +175,21 @@ class Connection:
 
     @overridden_in_c("connection_on_readable")
     def on_readable(self) -> None:
+        if not self.client.is_stranger:
+            self._read()
+        elif not self.is_read_queued:
+            self.is_read_queued = True
+            self._watch()
+            # A first read is usually a login, so it does not wait behind the strangers that keep sending.
+            self.hooks.stranger_reads.add(self, self._read_queued, is_first=not self.client.reads_processed)
+
+    def _read_queued(self) -> None:
+        self.is_read_queued = False
+        if not self.closed:
+            self._watch()
+            self._read()
+
+    def _read(self) -> None:
         client = self.client
         if client.flags & CLIENT_FORWARDING:
             self._watch()  # Stop polling until `resume`.
@@ -174,7 +198,7 @@ class Connection:
             return  # the queued commands run first
         parser = self.parser
         is_large = parser.pending_bytes >= READ_CHUNK_BYTES and not client.is_stranger
-        size = READ_CHUNK_LARGE_BYTES if is_large else READ_CHUNK_BYTES
+        size = STRANGER_READ_BYTES if client.is_stranger else READ_CHUNK_LARGE_BYTES if is_large else READ_CHUNK_BYTES
         try:
             data = self.sock.recv(size)
         except (BlockingIOError, InterruptedError):
@@ -459,7 +483,7 @@ class Connection:
     def _watch(self) -> None:
         """Update the events that the reactor watches for."""
         events = WRITABLE if self.writing else 0
-        if self.client.flags & CLIENT_FORWARDING or self.is_throttled:
+        if self.client.flags & CLIENT_FORWARDING or self.is_throttled or self.is_read_queued:
             events = events or NO_EVENTS
         elif not self.close_after_reply:
             unread = self.parser.error is not None or (self.client.flags & CLIENT_BLOCKED and self._is_full())

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
 
-from ..host.internal_errors import report
-from ..host.system import HOST
+from .low_priority import LowPriorityQueue
 from .reactor import READABLE, WRITABLE, Reactor
 from .tls import Tls
 from .traffic import Stats
@@ -26,12 +25,6 @@ Serve = Callable[[socket.socket | TlsSocket, bytes], None]
 
 HANDSHAKE_MAX_MS = 10_000
 """The time limit of a handshake, counted from the accept."""
-
-TIME_SLICE_NS = 1_000_000
-"""The time for handshakes in one event-loop iteration."""
-
-CLIENT_TIME_FACTOR = 3
-"""While clients are waiting, they get this many times as long before handshakes continue."""
 
 LINES_PER_SECOND_MAX = 5
 """Further failures in the same second are counted instead of logged."""
@@ -68,13 +61,10 @@ class Handshakes:
         self._reactor = reactor
         self._clock = reactor.clock
         self._tls = tls
-        self._stats = stats
         self._all: dict[_Handshake, None] = {}
         """All of them, oldest first."""
-        self._waiting: deque[_Handshake] = deque()
+        self._waiting = LowPriorityQueue(reactor, stats)
         """Those that are ready to continue. The reactor does not watch them meanwhile."""
-        self._resume_ns = 0
-        self._reads = 0
         self._lines = self._suppressed = 0
         self._second = 0
 
@@ -90,27 +80,7 @@ class Handshakes:
     def wait(self, handshake: _Handshake) -> None:
         """Queue a handshake whose socket is ready."""
         self._reactor.modify(handshake.fd, 0)
-        self._waiting.append(handshake)
-        if len(self._waiting) == 1:
-            self._reactor.continue_later(self)
-
-    def on_time_slice(self) -> None:
-        """Advance queued handshakes for one time slice, unless it is the clients' turn."""
-        now_ns = HOST.monotonic_ns()
-        reads = self._stats.reads_processed
-        served, self._reads = reads - self._reads, reads
-        if now_ns >= self._resume_ns or not self._reactor.is_behind(served):
-            began_ns = now_ns
-            while self._waiting and now_ns - began_ns < TIME_SLICE_NS:
-                self._advance(self._waiting.popleft())
-                now_ns = HOST.monotonic_ns()
-            self._resume_ns = now_ns + CLIENT_TIME_FACTOR * (now_ns - began_ns)
-        if self._waiting:
-            self._reactor.continue_later(self)
-
-    def on_fault(self) -> None:
-        if self._waiting:
-            self._reactor.continue_later(self)
+        self._waiting.add(handshake, partial(self._advance, handshake))
 
     def _advance(self, handshake: _Handshake) -> None:
         if handshake not in self._all:
@@ -127,9 +97,6 @@ class Handshakes:
                 self._reactor.modify(handshake.fd, READABLE | (WRITABLE if handshake.tls.has_unsent else 0))
         except OSError as error:
             self.abort(handshake, error.strerror or str(error))
-        except Exception as error:
-            report("a TLS handshake", error)
-            self.abort(handshake, "internal error")
 
     # Failures
 

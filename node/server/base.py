@@ -51,6 +51,7 @@ from ..host.system import HOST, create_random
 from ..native.binding import bind, describe_extension
 from ..networking.handshakes import Handshakes
 from ..networking.listeners import Listeners
+from ..networking.low_priority import LowPriorityQueue
 from ..networking.outgoing import Connector
 from ..networking.reactor import Reactor
 from ..networking.tls import Tls
@@ -135,7 +136,11 @@ class Server(KeyspaceHooks, ABC):
             config, reactor, stats, self.handshakes, self._make_capacity, users.allows_host, self._serve, serve_gateway
         )
         self._connection_hooks = ConnectionHooks(
-            self._on_large_request, self._check_output, self.handshakes.log_failure, self.forget
+            self._on_large_request,
+            self._check_output,
+            self.handshakes.log_failure,
+            self.forget,
+            LowPriorityQueue(reactor, stats),
         )
         config.on_change("proto-max-bulk-len", self._limit_requests)
 

@@ -55,14 +55,16 @@ def log_in(users: Users, client: Client, name: bytes, password: bytes, digest: b
         set_authenticated(client, True)
 
 
-def proxied_address(client: Client, claimed: bytes, *, is_trusted: bool) -> bytes:
+def proxied_address(client: Client, claimed: bytes) -> bytes:
     """Return the address to record for a connection that acts for the client at `claimed`.
 
-    For an untrusted gateway it is not an IP address, so it is never local and gets no login attempts of its own.
+    An address has login attempts of its own, so only a node or a user with `+cluster|gateway` may name one. For any
+    other gateway, the result is not an IP address.
 
     Raises:
         CommandError: If the address contains spaces or control characters.
     """
     if not is_valid_attribute(claimed):
         raise CommandError("Invalid client address")
-    return claimed if is_trusted else b"via-" + client.peer
+    may_name = can_vouch(client) or (client.authenticated and client.user.is_granted(b"cluster|gateway"))
+    return claimed if may_name else b"via-" + client.peer

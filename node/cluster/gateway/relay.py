@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from math import inf
 from typing import Final
 
 import trio
 from pyredis_cluster.client.core.slot_map import parse_slots
 from pyredis_cluster.client.protocol.errors import ProtocolViolationError
 from pyredis_cluster.client.transport.tls_socket import TlsSocket
+from pyredis_cluster.gossip.state.rate_limit import RateLimit
 
 from ...config.config import ConfigFileError
 from ...execution.acl.certificate_login import certificate_names
@@ -29,6 +31,8 @@ from .protocol import Handshake
 log = logging.getLogger("pyredis")
 
 PROBE_INTERVAL_SECONDS: Final = 0.5
+LOGIN_RETRY_SECONDS: Final = 5.0
+WARNING_INTERVAL_MS: Final = 300_000
 PROBE_TIMEOUT_SECONDS: Final = 6.0
 """Longer than the default `busy-reply-threshold`, for which a script keeps a healthy node silent."""
 
@@ -48,11 +52,15 @@ class Relay:
         self.nodes: list[Address] = [*config.gateway_nodes]
         """The known nodes. The first is the one in use."""
         self._tunnels: dict[Client, _Tunnel] = {}
+        self._login_at_s = -inf
+        """When to try `masterauth` again, after a node has rejected it."""
+        self._warnings = RateLimit(1, WARNING_INTERVAL_MS)
 
     @property
     def node_login(self) -> tuple[bytes, bytes] | None:
-        """The relay's own user name and password, if it has any."""
-        return node_credentials(self.config) if self.config.masterauth else None
+        """The relay's own user name and password, unless it has none or a node has just rejected them."""
+        is_usable = self.config.masterauth and trio.current_time() >= self._login_at_s
+        return node_credentials(self.config) if is_usable else None
 
     def attach(self, connection: Connection) -> None:
         """Start relaying a connection."""
@@ -87,6 +95,17 @@ class Relay:
             previous = address, state
             await trio.sleep(PROBE_INTERVAL_SECONDS)
 
+    def _on_login_rejected(self, address: Address, *, has_tried: bool) -> None:
+        """Stop sending a wrong password for a while, because each failure uses up an attempt of this host."""
+        if has_tried:
+            self._login_at_s = trio.current_time() + LOGIN_RETRY_SECONDS
+        if self._warnings.acquire(1000 * trio.current_time()):
+            log.warning(
+                "Gateway: cannot log in to %s:%d, so one client's wrong passwords delay the logins of all others. "
+                "Set masteruser and masterauth to a user with +cluster|gateway +cluster|slots +cluster|info.",
+                *address,
+            )
+
     async def _find_healthy_node(self) -> bool:
         for address in self.nodes[1:]:
             if await self._probe(address) == "ok":
@@ -102,6 +121,9 @@ class Relay:
             await link.receive(request)
         if not request.replies:
             return None
+        first = request.replies[0]
+        if isinstance(first, Exception) and str(first).startswith(("WRONGPASS", "NOAUTH")):
+            self._on_login_rejected(address, has_tried=bool(login))
         slots, info = [None, *request.replies][-2:]  # A node at maxclients sends one error and hangs up. It is alive.
         with contextlib.suppress(ProtocolViolationError):  # Without a login, only the configured nodes are known.
             found = [node for _, _, shard in parse_slots(slots, address) for node in (shard.primary, *shard.replicas)]

@@ -29,7 +29,7 @@ def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> byte
     if connection is None or gateway is None or connection.dispatcher is not server.dispatcher or not is_new:
         raise CommandError("CLUSTER GATEWAY requires a new connection to a data port")
     is_trusted = identity.can_vouch(client)
-    address = identity.proxied_address(client, args[3], is_trusted=is_trusted)
+    address = identity.proxied_address(client, args[3])
     match [args[2].upper(), *args[4:]]:
         case [b"UPSTREAM", name, password, digest]:
             if identity.needs_password(

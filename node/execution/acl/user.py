@@ -192,6 +192,10 @@ class User:
             for each in self.selectors
         )
 
+    def is_granted(self, name: bytes) -> bool:
+        """Return whether the rules allow a command. That matters even for one that needs no permission to run."""
+        return any(self._table.original[name] in each.allowed for each in self.selectors)
+
     def allows_any_command(self, *names: bytes) -> bool:
         """Return whether a selector allows one of these commands, whatever its keys, channels and databases."""
         return any(each.allows_command(self._table.original[name]) for each in self.selectors for name in names)

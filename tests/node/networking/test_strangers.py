@@ -12,11 +12,12 @@ from unittest.mock import Mock
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.execution.acl.login_throttle import FREE_FAILURES
-from pyredis_cluster.node.execution.connection import Connection
+from pyredis_cluster.node.execution.connection import STRANGER_READ_BYTES, Connection
+from pyredis_cluster.node.networking import low_priority
 from pyredis_cluster.node.server.base import LOGIN_GRACE_MS
 
 from tests.bench.inprocess import InProcessNode, in_process_node
-from tests.support.processes import Certificates, Processes, free_port
+from tests.support.processes import Certificates, Processes, free_port, wait_until
 
 BUDGET_BYTES = 1 << 20
 FLOOD_BYTES = 8 << 20
@@ -105,6 +106,48 @@ def test_large_pipeline_may_follow_a_throttled_login(node: InProcessNode) -> Non
         node.server.blocking.expire(node.server.clock.monotonic_ms)
         assert receive_all(node, sock) == b"+OK\r\n" + b"+PONG\r\n" * 5000
         assert not connection.closed
+
+
+def test_strangers_delay_neither_clients_nor_a_new_login(node: InProcessNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(low_priority, "TIME_SLICE_NS", 1)
+    with ExitStack() as stack:
+        strangers = [connect(node, stack) for _ in range(20)]
+        for _, sock in strangers:
+            sock.sendall(b'"" ' * 20_000 + b"\r\n")
+        while not all(connection.client.reads_processed for connection, _ in strangers):
+            node.run_once()
+        read_bytes = node.server.stats.net_input_bytes
+        newcomer, sock = connect(node, stack)
+        sock.sendall(b"AUTH right\r\n")
+        for _ in range(3):
+            assert node.exchange(b"PING\r\n") == b"+PONG\r\n"
+        assert newcomer.client.authenticated
+        assert node.server.stats.net_input_bytes - read_bytes < 4 * STRANGER_READ_BYTES
+
+
+@pytest.mark.parametrize("rules", ["+cluster|gateway", "+@all -@admin -@dangerous"])
+def test_only_a_permitted_gateway_gives_its_clients_their_own_attempts(node: InProcessNode, rules: str) -> None:
+    assert node.exchange(f"ACL SETUSER relay on >right {rules}\r\n".encode()) == b"+OK\r\n"
+    with ExitStack() as stack:
+        for address, logins in ((b"10.0.0.2:5", b"AUTH wrong\r\n" * FREE_FAILURES), (b"10.0.0.3:5", b"AUTH right\r\n")):
+            connection, sock = connect(node, stack)
+            for request in (b"AUTH relay right\r\nCLUSTER GATEWAY RELAY %b\r\n" % address, logins):
+                sock.sendall(request)
+                receive_all(node, sock)
+        assert connection.client.authenticated == (rules == "+cluster|gateway")
+
+
+def test_relay_stops_sending_a_rejected_password(processes: Processes) -> None:
+    node, port = processes.node(cluster_enabled="yes", cluster_secret="s" * 32), free_port()
+    node.call("ACL", "SETUSER", "relay", "on", ">new")
+    login = {"masteruser": "relay", "masterauth": "old"}
+    relay = processes.node(gateway_port=str(port), gateway_nodes=f"127.0.0.1:{node.port}", **login)
+    wait_until(lambda: "cannot log in" in relay.log(), "the relay reports its password")
+    for _ in range(FREE_FAILURES):
+        with socket.create_connection(("127.0.0.1", port), timeout=60) as sock:
+            sock.sendall(b"QUIT\r\n")
+            assert sock.recv(100) == b"+OK\r\n"
+    assert int(node.info("stats")["acl_access_denied_auth"]) < FREE_FAILURES
 
 
 def test_reset_does_not_discard_pending_replies(node: InProcessNode) -> None:

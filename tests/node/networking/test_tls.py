@@ -17,7 +17,7 @@ from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.client.transport.tls import make_context
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.host.system import HOST
-from pyredis_cluster.node.networking import handshakes
+from pyredis_cluster.node.networking import handshakes, low_priority
 from pyredis_cluster.node.networking.reactor import EVENTS_PER_POLL
 
 from tests.support.processes import wait_until
@@ -224,23 +224,24 @@ def test_handshakes_do_not_starve_blocked_clients(
     def work(handshake: object) -> None:
         nonlocal now_ns
         begun.append(handshake)
-        now_ns += 2 * handshakes.TIME_SLICE_NS
+        now_ns += 2 * low_priority.TIME_SLICE_NS
 
     monkeypatch.setattr(HOST, "monotonic_ns", lambda: now_ns)
-    monkeypatch.setattr(server.handshakes, "_advance", work)
-    server.handshakes._waiting.extend(range(9))
-    server.handshakes.on_time_slice()
+    queue = server.handshakes._waiting
+    for _ in range(9):
+        queue.add(None, lambda: work(None))
+    queue.on_time_slice()
     assert len(begun) == 1
     server.stats.reads_processed += 10
-    server.handshakes.on_time_slice()  # all clients with pending input have been served
+    queue.on_time_slice()  # all clients with pending input have been served
     assert len(begun) == 2
-    for _ in range(handshakes.CLIENT_TIME_FACTOR):
+    for _ in range(low_priority.CLIENT_TIME_FACTOR):
         server.stats.reads_processed += EVENTS_PER_POLL
-        server.handshakes.on_time_slice()
+        queue.on_time_slice()
         assert len(begun) == 2
-        now_ns += 2 * handshakes.TIME_SLICE_NS
+        now_ns += 2 * low_priority.TIME_SLICE_NS
     server.stats.reads_processed += EVENTS_PER_POLL
-    server.handshakes.on_time_slice()
+    queue.on_time_slice()
     assert len(begun) == 3
 
 
