@@ -65,9 +65,10 @@ STRANGER_READ_BYTES = 1024
 """The size of one read before login. It holds a login, but not enough other commands to take long."""
 
 STRANGER_INPUT_MAX_BYTES = 256 * 1024
-STRANGER_COMMANDS_MAX = 2048
 STRANGER_OUTPUT_MAX_BYTES = 64 * 1024
-"""The budget of a client that has never logged in: its unprocessed input, its queued commands and its unsent output."""
+"""The budget of a client that has never logged in, for `Connection.input_bytes` and for unsent output."""
+
+COMMAND_OVERHEAD_BYTES = 128
 
 MESSAGE_COPIED_MAX_BYTES = 4096
 """Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
@@ -238,12 +239,16 @@ class Connection:
         if (client.out or self.close_after_reply) and not self.closed:
             self.reactor.schedule(self)
 
+    @property
+    def input_bytes(self) -> int:
+        """The approximate memory of the input that has been read but has not run."""
+        return self.parser.tail_bytes + self.queued_bytes + COMMAND_OVERHEAD_BYTES * len(self.queued)
+
     def _enforce_stranger_budget(self) -> None:
         """Close the connection if it holds too much. Nothing is logged, or a stranger could fill the disk."""
         if self.closed:
             return
-        input_bytes = self.parser.tail_bytes + self.queued_bytes
-        if input_bytes > STRANGER_INPUT_MAX_BYTES or len(self.queued) > STRANGER_COMMANDS_MAX:
+        if self.input_bytes > STRANGER_INPUT_MAX_BYTES:
             self.stats.query_limit_disconnections += 1
             self.close("query buffer limit before login")
         elif self.unsent_bytes > STRANGER_OUTPUT_MAX_BYTES:

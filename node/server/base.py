@@ -167,6 +167,7 @@ class Server(KeyspaceHooks, ABC):
             self.observation.cron,
             self.tracking.cron,
             self.client_eviction.measure,
+            self.client_eviction.limit_strangers,
         ]
         """Called in order every `CRON_INTERVAL_SECONDS`. Each does bounded work."""
         self.at_exit: list[Callable[[], None]] = [self.handshakes.close]

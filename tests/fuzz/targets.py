@@ -135,7 +135,8 @@ class Target(ABC):
     @staticmethod
     def _snapshot(node: Node) -> bytes:
         keyspace = node.server.keyspace
-        return b"".join(write_snapshot(keyspace, aux=metadata.to_aux(keyspace), checksum=False))
+        slots = keyspace.list_used_slots()  # Instrumented C code takes long to pass the empty ones.
+        return b"".join(write_snapshot(keyspace, slots=slots, aux=metadata.to_aux(keyspace), checksum=False))
 
     @staticmethod
     def _load(node: Node, snapshot: bytes) -> None:

@@ -16,10 +16,12 @@ from ...networking.reactor import Reactor
 from ...networking.traffic import request_bytes
 from ..client import Client
 from ..client_info import client_type, info_line, memory_bytes, output_bytes
+from ..connection import STRANGER_READ_BYTES
 from ..output_limits import OutputLimits
 
 log = logging.getLogger("pyredis")
 
+STRANGERS_MAX_BYTES = 4 << 20
 NEVER_NS = 1 << 62
 NEAR_SHARE = 4
 """With less than a quarter of the limit left, clients are also measured on a timer.
@@ -125,6 +127,16 @@ class ClientEviction:
         now_ns = HOST.monotonic_ns()
         is_near = left_bytes < limit_bytes // NEAR_SHARE
         self._next_ns = now_ns + INTERVAL_FACTOR * (now_ns - began_ns) if is_near else NEVER_NS
+
+    def limit_strangers(self) -> None:
+        """Bound the buffers of all clients that have never logged in, or they could cause keys to be evicted."""
+        total_bytes = 0
+        for client in [each for each in self._clients.values() if each.is_stranger]:
+            if (connection := client.connection) is not None:
+                total_bytes += (size_bytes := connection.input_bytes + connection.unsent_bytes)
+                if total_bytes > STRANGERS_MAX_BYTES and size_bytes > STRANGER_READ_BYTES:
+                    self.evicted += 1
+                    connection.close("evicted before login")
 
     def _evict(self, client: Client) -> None:
         log.info("Evicting client: %s", user_data(info_line(client).decode("ascii", "replace")))

@@ -13,6 +13,7 @@ import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.execution.acl.login_throttle import FREE_FAILURES
 from pyredis_cluster.node.execution.connection import STRANGER_READ_BYTES, Connection
+from pyredis_cluster.node.execution.memory.client_eviction import STRANGERS_MAX_BYTES
 from pyredis_cluster.node.networking import low_priority
 from pyredis_cluster.node.server.base import LOGIN_GRACE_MS
 
@@ -148,6 +149,18 @@ def test_relay_stops_sending_a_rejected_password(processes: Processes) -> None:
             sock.sendall(b"QUIT\r\n")
             assert sock.recv(100) == b"+OK\r\n"
     assert int(node.info("stats")["acl_access_denied_auth"]) < FREE_FAILURES
+
+
+def test_many_strangers_together_hold_little(node: InProcessNode) -> None:
+    with ExitStack() as stack:
+        strangers = [connect(node, stack) for _ in range(100)]
+        for _, sock in strangers[:-1]:
+            sock.sendall(b"x" * 60_000)
+        while node.server.stats.net_input_bytes < 99 * 60_000:
+            node.run_once()
+        node.server.client_eviction.limit_strangers()
+        assert sum(each.parser.tail_bytes for each, _ in strangers if not each.closed) <= STRANGERS_MAX_BYTES
+        assert not strangers[-1][0].closed
 
 
 def test_reset_does_not_discard_pending_replies(node: InProcessNode) -> None:
