@@ -18,6 +18,7 @@ from pyredis_cluster.client.transport.tls_socket import TlsSocket
 from ..host.platform import NO_EVENTS, PEER_CLOSED
 from ..host.system import HOST
 from ..native.binding import overridden_in_c
+from ..networking.low_priority import LowPriorityQueue
 from ..networking.reactor import READABLE, WRITABLE, Reactor
 from ..networking.traffic import Stats
 from ..protocol.parser import RequestParser
@@ -64,10 +65,14 @@ QUEUED_COMMANDS_MAX = 100_000
 QUEUED_BYTES_MAX = 16 << 20
 """Limits on the commands queued behind a blocked one. Beyond them, the socket is not read."""
 
+STRANGER_READ_BYTES = 1024
+"""The size of one read before login. It holds a login, but not enough other commands to take long."""
+
 STRANGER_INPUT_MAX_BYTES = 256 * 1024
-STRANGER_COMMANDS_MAX = 2048
 STRANGER_OUTPUT_MAX_BYTES = 64 * 1024
-"""The budget of a client that has never logged in: its unprocessed input, its queued commands and its unsent output."""
+"""The budget of a client that has never logged in, for `Connection.input_bytes` and for unsent output."""
+
+COMMAND_OVERHEAD_BYTES = 128
 
 MESSAGE_COPIED_MAX_BYTES = 4096
 """Longer messages, and all messages to slow clients, are shared between clients instead of being copied."""
@@ -87,7 +92,7 @@ class CommandRunner(Protocol):
 
 
 class ConnectionHooks(NamedTuple):
-    """What connections report to the layers above."""
+    """What connections need from the layers above."""
 
     on_large_request: Callable[[Client, list[list[bytes]]], None]
     """More of a large request has arrived. If it is complete, it is the first of the commands."""
@@ -95,6 +100,8 @@ class ConnectionHooks(NamedTuple):
     """Applies the memory limits to output that the client has not read."""
     on_tls_failure: Callable[[str, str, bytes], None]
     on_close: Callable[[Client], None]
+    stranger_reads: LowPriorityQueue
+    """Where the reads of all clients that have never logged in wait."""
 
 
 class Connection:
@@ -113,6 +120,7 @@ class Connection:
         "held_bytes",
         "hooks",
         "is_backlogged",
+        "is_read_queued",
         "is_throttled",
         "kind",
         "messages",
@@ -169,6 +177,8 @@ class Connection:
         """How much of the end of the output is waiting for a commit."""
         self._released_bytes = 0
         """How much output precedes that, because the socket has not accepted it yet."""
+        self.is_read_queued = False
+        """Whether the socket is readable, and waits in `ConnectionHooks.stranger_reads`."""
         self.is_throttled = False
         """Whether commands wait until the held output has been released."""
 
@@ -176,6 +186,21 @@ class Connection:
 
     @overridden_in_c("connection_on_readable")
     def on_readable(self) -> None:
+        if not self.client.is_stranger:
+            self._read()
+        elif not self.is_read_queued:
+            self.is_read_queued = True
+            self._watch()
+            # A first read is usually a login, so it does not wait behind the strangers that keep sending.
+            self.hooks.stranger_reads.add(self, self._read_queued, is_first=not self.client.reads_processed)
+
+    def _read_queued(self) -> None:
+        self.is_read_queued = False
+        if not self.closed:
+            self._watch()
+            self._read()
+
+    def _read(self) -> None:
         client = self.client
         if client.flags & CLIENT_FORWARDING:
             self._watch()  # Stop polling until `resume`.
@@ -184,7 +209,7 @@ class Connection:
             return  # the queued commands run first
         parser = self.parser
         is_large = parser.pending_bytes >= READ_CHUNK_BYTES and not client.is_stranger
-        size = READ_CHUNK_LARGE_BYTES if is_large else READ_CHUNK_BYTES
+        size = STRANGER_READ_BYTES if client.is_stranger else READ_CHUNK_LARGE_BYTES if is_large else READ_CHUNK_BYTES
         try:
             data = self.sock.recv(size)
         except (BlockingIOError, InterruptedError):
@@ -224,12 +249,16 @@ class Connection:
         if (client.out or self.close_after_reply) and not self.closed:
             self.reactor.schedule(self)
 
+    @property
+    def input_bytes(self) -> int:
+        """The approximate memory of the input that has been read but has not run."""
+        return self.parser.tail_bytes + self.queued_bytes + COMMAND_OVERHEAD_BYTES * len(self.queued)
+
     def _enforce_stranger_budget(self) -> None:
         """Close the connection if it holds too much. Nothing is logged, or a stranger could fill the disk."""
         if self.closed:
             return
-        input_bytes = self.parser.tail_bytes + self.queued_bytes
-        if input_bytes > STRANGER_INPUT_MAX_BYTES or len(self.queued) > STRANGER_COMMANDS_MAX:
+        if self.input_bytes > STRANGER_INPUT_MAX_BYTES:
             self.stats.query_limit_disconnections += 1
             self.close("query buffer limit before login")
         elif self.unsent_bytes > STRANGER_OUTPUT_MAX_BYTES:
@@ -491,7 +520,7 @@ class Connection:
     def _watch(self) -> None:
         """Update the events that the reactor watches for."""
         events = WRITABLE if self.writing else 0
-        if self.client.flags & CLIENT_FORWARDING or self.is_throttled or self.is_backlogged:
+        if self.client.flags & CLIENT_FORWARDING or self.is_throttled or self.is_backlogged or self.is_read_queued:
             events = events or NO_EVENTS
         elif not self.close_after_reply:
             unread = self.parser.error is not None or (self.client.flags & CLIENT_BLOCKED and self._is_full())
