@@ -270,8 +270,8 @@ class Server(KeyspaceHooks, ABC):
     def _check_clients(self) -> None:
         for client in [*self.clients.values()]:
             connection = client.connection
-            if connection is not None and connection.is_backlogged:
-                connection.check_backlog()
+            if connection is not None and connection.is_congested:
+                connection.check_congestion()
             if connection is not None and (connection.unsent_bytes or client.flags & CLIENT_REPLICA):
                 self.output_limits.check(connection)
         timeout_ms = self.config.timeout * 1000
