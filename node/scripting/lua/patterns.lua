@@ -6,7 +6,8 @@
 
 local string, raise, with_hooks, poll_host = ...
 local byte, char, sub = string.byte, string.char, string.sub
-local c_find, c_match, c_gmatch, c_gsub = string.find, string.match, string.gmatch, string.gsub
+-- The C versions. An argument error names the variable through which the function was called.
+local find, match, gmatch, gsub = string.find, string.match, string.gmatch, string.gsub
 local concat, floor, getmetatable, ipairs, max, min, rawset, setmetatable, tonumber, type, unpack =
     table.concat, math.floor, getmetatable, ipairs, math.max, math.min, rawset, setmetatable, tonumber, type, unpack
 
@@ -30,7 +31,7 @@ local function malformed(reason) raise("malformed pattern (" .. reason .. ")") e
 
 -- Whether string.find searches for the pattern as it is. For this, as for matching, a pattern ends at its first NUL.
 local function is_literal(pattern)
-    local special = c_find(pattern, "[%z%^%$%*%+%?%.%(%[%%%-]")
+    local special = find(pattern, "[%z%^%$%*%+%?%.%(%[%%%-]")
     return not special or byte(pattern, special) == 0
 end
 
@@ -55,14 +56,14 @@ end
 local function codes_of(class)
     return setmetatable({}, {__index = function(codes, code)
         local is_in
-        if #class == 1 then is_in = class == "." or byte(class) == code else is_in = c_find(char(code), class) ~= nil end
+        if #class == 1 then is_in = class == "." or byte(class) == code else is_in = find(char(code), class) ~= nil end
         rawset(codes, code, is_in)
         return is_in
     end})
 end
 
 local function parse(pattern)
-    pattern = c_match(pattern, "^%Z*")
+    pattern = match(pattern, "^%Z*")
     if #pattern > PATTERN_MAX_BYTES then malformed("more than " .. PATTERN_MAX_BYTES .. " bytes") end
     local items, at, open, repetitions = {}, 1, 0, 0
     local anchored = sub(pattern, 1, 1) == "^"
@@ -88,14 +89,14 @@ local function parse(pattern)
             if sub(pattern, at + 2, at + 2) ~= "[" then raise("missing '[' after '%f' in pattern") end
             local stop = class_end(pattern, at + 2)
             item, at = {kind = "frontier", codes = codes_of(sub(pattern, at + 2, stop))}, stop + 1
-        elseif c_find(two, "%%%d") then
+        elseif find(two, "%%%d") then
             item, at = {kind = "back", number = tonumber(sub(two, 2))}, at + 2
         else
             local stop = class_end(pattern, at)
             item = {kind = "class", codes = codes_of(sub(pattern, at, stop))}
             at = stop + 1
             local repetition = sub(pattern, at, at)
-            if repetition ~= "" and c_find("*+-?", repetition, 1, true) then
+            if repetition ~= "" and find("*+-?", repetition, 1, true) then
                 item.repetition, at, repetitions = repetition, at + 1, repetitions + 1
                 if repetitions > LUA_REPETITIONS_MAX then raise("pattern too complex") end
             end
@@ -155,13 +156,13 @@ end
 
 local function new_matcher(text, items)
     local starts, lengths, level = {}, {}, 0
-    local match
+    local match_items
 
     local function captured(at, index, length)
         if level >= CAPTURES_MAX then raise("too many captures") end
         level = level + 1
         starts[level], lengths[level] = at, length
-        local stop = match(at, index + 1)
+        local stop = match_items(at, index + 1)
         if not stop then level = level - 1 end
         return stop
     end
@@ -171,7 +172,7 @@ local function new_matcher(text, items)
         while closed > 0 and lengths[closed] ~= UNFINISHED do closed = closed - 1 end
         if closed == 0 then raise("invalid pattern capture") end
         lengths[closed] = at - starts[closed]
-        local stop = match(at, index + 1)
+        local stop = match_items(at, index + 1)
         if not stop then lengths[closed] = UNFINISHED end
         return stop
     end
@@ -194,7 +195,7 @@ local function new_matcher(text, items)
         local codes, repetition = item.codes, item.repetition
         if repetition == "-" then
             while true do
-                local stop = match(at, index + 1)
+                local stop = match_items(at, index + 1)
                 if stop then return stop end
                 local code = byte(text, at)
                 if not code or not codes[code] then return nil end
@@ -204,13 +205,13 @@ local function new_matcher(text, items)
         local last, most = at, repetition == "?" and at + 1 or #text + 1
         while last < most and last <= #text and codes[byte(text, last)] do last = last + 1 end
         for next_at = last, repetition == "+" and at + 1 or at, -1 do
-            local stop = match(next_at, index + 1)
+            local stop = match_items(next_at, index + 1)
             if stop then return stop end
         end
     end
 
     -- Match the items from `index` on at position `at`. Return the end of the match, or nil.
-    function match(at, index)
+    function match_items(at, index)
         while true do
             local item = items[index]
             if not item then return at end
@@ -258,7 +259,7 @@ local function new_matcher(text, items)
 
     local function begin(at)
         level = 0
-        return match(at, 1)
+        return match_items(at, 1)
     end
 
     return begin, capture, function() return level end
@@ -309,11 +310,11 @@ local exports = {}
 function exports.find(text, pattern, from, plain)
     local is_quick
     if not plain then text, pattern, is_quick = examine(text, pattern) end
-    if is_quick then return c_find(text, pattern, from) end
+    if is_quick then return find(text, pattern, from) end
     if plain or is_literal(pattern) then
         local are_texts = type(text) == "string" and type(pattern) == "string"
         if are_texts and #text > SUBJECT_LONG_BYTES then poll_host() end
-        if not are_texts or #text * #pattern <= STEPS_LITERAL_MAX then return c_find(text, pattern, from, true) end
+        if not are_texts or #text * #pattern <= STEPS_LITERAL_MAX then return find(text, pattern, from, true) end
         return search_literal(text, pattern, first_position(text, from))
     end
     local start, stop, capture, count = search(text, pattern, first_position(text, from))
@@ -322,7 +323,7 @@ end
 
 function exports.match(text, pattern, from)
     local text, pattern, is_quick = examine(text, pattern)
-    if is_quick then return c_match(text, pattern, from) end
+    if is_quick then return match(text, pattern, from) end
     local start, stop, capture, count = search(text, pattern, first_position(text, from))
     if start then return captures(start, stop, capture, count > 0 and count or 1) end
 end
@@ -330,7 +331,7 @@ end
 function exports.gmatch(text, pattern)
     if type(pattern) == "string" and byte(pattern) == 94 then pattern = "%" .. pattern end -- here, ^ is no anchor
     local text, pattern, is_quick = examine(text, pattern)
-    if is_quick then return c_gmatch(text, pattern) end
+    if is_quick then return gmatch(text, pattern) end
     local begin, capture, level = new_matcher(text, (parse(pattern)))
     local from = 1
     return function()
@@ -352,9 +353,9 @@ local function replacement(value, start, stop, capture, count, whole)
     elseif kind == "function" then
         result = value(captures(start, stop, capture, count > 0 and count or 1))
     else
-        return (c_gsub(value, "%%(.?)", function(escaped)
+        return (gsub(value, "%%(.?)", function(escaped)
             if escaped == "0" then return whole end
-            if c_find(escaped, "%d") then return capture(tonumber(escaped), start, stop) end
+            if find(escaped, "%d") then return capture(tonumber(escaped), start, stop) end
             return escaped
         end))
     end
@@ -369,7 +370,7 @@ end
 local function guard_replacement(text, value)
     if type(value) == "string" then -- a long run of %1 takes time at each match, even if it adds nothing to the result
         local is_long = #value > PATTERN_SHORT_BYTES and #text * #value > STEPS_SINGLE_MAX
-        return not (is_long and c_find(value, "%", 1, true)) and value or nil
+        return not (is_long and find(value, "%", 1, true)) and value or nil
     end
     if type(value) == "table" and getmetatable(value) ~= nil then return function(key) return value[key] end end
     return with_hooks(value)
@@ -381,8 +382,8 @@ function exports.gsub(text, pattern, value, limit)
         local guarded = guard_replacement(text, value)
         value, is_quick = guarded or value, guarded ~= nil
     end
-    if is_quick or not c_find("string number table function", type(value), 1, true) then
-        return c_gsub(text, pattern, value, limit)
+    if is_quick or not find("string number table function", type(value), 1, true) then
+        return gsub(text, pattern, value, limit)
     end
     local items, anchored = parse(pattern)
     local begin, capture, level = new_matcher(text, items)

@@ -141,14 +141,10 @@ local function count_hook()
     if interruption or hooks_since_poll * gcinfo() > POLL_THRESHOLD_KB then poll_host() end
 end
 
--- Wrap a function to poll the host before it processes a long string or table.
-local function with_polling(member)
-    return function(...)
-        local first = ...
-        local length_max = type(first) == "string" and LONG_STRING or type(first) == "table" and LONG_TABLE
-        if length_max and #first > length_max then poll_host() end
-        return member(...)
-    end
+-- Poll the host before a C function processes a long string or table.
+local function poll_if_long(value)
+    local length_max = type(value) == "string" and LONG_STRING or type(value) == "table" and LONG_TABLE
+    if length_max and #value > length_max then poll_host() end
 end
 
 -- Wrap a callback, which may be a C function, so that hooks run while another C function calls it in a loop.
@@ -370,9 +366,13 @@ local maths = allow(math, "abs acos asin atan atan2 ceil cos cosh deg exp floor 
 
 for name, member in pairs(modules.patterns(string, raise, with_hooks, poll_host)) do strings[name] = member end
 strings.gfind = strings.gmatch
-for _, name in ipairs({"lower", "reverse", "upper"}) do strings[name] = with_polling(string[name]) end
 for name, member in pairs(modules.random(host.seed(), raise)) do maths[name] = member end
-tables.concat = with_polling(concat)
+
+-- An argument error names the variable or field through which the C function was called.
+function strings.lower(...) poll_if_long(...) return string.lower(...) end
+function strings.reverse(...) poll_if_long(...) return string.reverse(...) end
+function strings.upper(...) poll_if_long(...) return string.upper(...) end
+function tables.concat(...) poll_if_long(...) return concat(...) end
 
 local rep, foreach, foreachi, insert, remove, sort =
     string.rep, table.foreach, table.foreachi, table.insert, table.remove, table.sort
