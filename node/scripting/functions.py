@@ -5,6 +5,9 @@ is persisted and replicated.
 
 A *saved* library is one that a node has accepted before. It may still fail, since its code can depend on addresses, and
 the limits on the machine. The data must load anyway, so the library is disabled: it has its source, but no functions.
+
+A disabled library reserves no function names, so a client may reuse them. On a node where both libraries load, the
+later one therefore disables the earlier one. `Functions.libraries` and snapshots keep the libraries in that order.
 """
 
 from __future__ import annotations
@@ -137,7 +140,12 @@ class Functions:
         if name in self.libraries:
             self.delete(name)
         try:
-            self._link([self._build(code, is_saved=True)], replace=True)
+            library = self._build(code, is_saved=True)
+            for earlier in _find_conflicts(self.libraries.values(), library):
+                for function in earlier.functions:
+                    del self._functions[function.lower()]
+                self.libraries[earlier.name] = _displace(earlier, library)
+            self._link([library], replace=True)
         except CommandError as error:
             self._link([_disable(code, error)], replace=True)
         return name
@@ -147,11 +155,17 @@ class Functions:
 
         Clients change libraries on each primary in turn, and a migration can run in between. It must neither undo a
         deletion that has reached only this node, nor fail a FUNCTION LOAD that has reached only the source.
+        The library never displaces another: if it is disabled, it becomes the earliest.
         """
         name = parse_shebang(code)[0]
         if name in self.libraries or name in self.deleted_names:
             return False
-        self.libraries[self.load_saved(code)].is_adopted = True
+        try:
+            self._link([self._build(code, is_saved=True)], replace=False)
+        except CommandError as error:
+            self.libraries = {name: _disable(code, error), **self.libraries}
+            self._update_import()
+        self.libraries[name].is_adopted = True
         return True
 
     def delete(self, name: bytes) -> None:
@@ -193,18 +207,19 @@ class Functions:
     def restore(self, codes: Sequence[bytes], policy: Policy, *, may_disable: bool) -> None:
         """Load the libraries of a client's FUNCTION DUMP payload. On a CommandError, nothing has changed.
 
-        With `may_disable`, a library is disabled if it fails, or if it takes a function name of an earlier one.
+        With `may_disable`, a library is disabled if it fails, or if a later one in the payload has one of its
+        function names.
         """
-        libraries, taken = [], set[bytes]()
+        libraries: list[Library] = []
         for code in codes:
             try:
                 library = self._build(code, is_saved=may_disable)
-                if may_disable:
-                    _claim_function_names(library, taken)
             except CommandError as error:
                 if not may_disable:
                     raise
                 library = _disable(code, error)
+            for earlier in _find_conflicts(libraries, library) if may_disable else ():
+                libraries[libraries.index(earlier)] = _displace(earlier, library)
             libraries.append(library)
         before = [*self.libraries.values()]
         if policy is Policy.FLUSH:
@@ -271,18 +286,23 @@ class Functions:
             if library.name in names:
                 raise CommandError(f"Library '{as_text(library.name)}' already exists")
             names.add(library.name)
-            _claim_function_names(library, functions)
+            for name in library.functions:
+                if name.lower() in functions:
+                    raise CommandError(f"Function {as_text(name)} already exists")
+            functions.update(map(bytes.lower, library.functions))
         added_bytes, kept_bytes = (sum(each.initial_bytes for each in group) for group in (added, kept))
         if added_bytes and added_bytes + kept_bytes > self._runner.engine.code_max_bytes:
             raise CommandError("Error registering functions: the libraries would exceed half of lua-memory-max")
 
 
-def _claim_function_names(library: Library, taken: set[bytes]) -> None:
-    """Add the library's function names to `taken`, or raise CommandError if one is there already."""
-    for name in library.functions:
-        if name.lower() in taken:
-            raise CommandError(f"Function {as_text(name)} already exists")
-    taken.update(map(bytes.lower, library.functions))
+def _find_conflicts(libraries: Iterable[Library], library: Library) -> list[Library]:
+    """Return the libraries that share a function name with `library`."""
+    names = {*map(bytes.lower, library.functions)}
+    return [each for each in libraries if not names.isdisjoint(map(bytes.lower, each.functions))]
+
+
+def _displace(earlier: Library, later: Library) -> Library:
+    return _disable(earlier.code, CommandError(f"The later library '{as_text(later.name)}' has one of its functions"))
 
 
 def _disable(code: bytes, error: CommandError) -> Library:

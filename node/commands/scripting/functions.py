@@ -80,7 +80,10 @@ def function_load(scripting: Scripting, client: Client, args: list[bytes]) -> by
             raise CommandError(f"Unknown option given: {as_text(word)}")
     functions = scripting.functions
     if client.flags & CLIENT_MIGRATION:
-        client.db.keyspace.dirty += functions.adopt(args[-1])
+        if functions.adopt(args[-1]):
+            client.db.keyspace.dirty += 1
+            if functions.libraries[parse_shebang(args[-1])[0]].error:  # As the latest, it could displace another.
+                client.propagate_as([b"FUNCTION", b"RESTORE", functions.dump(), b"FLUSH"])
         return OK
     _protect_import_marker(client, parse_shebang(args[-1])[:1])
     is_saved = client.flags & CLIENT_TRUSTED

@@ -20,7 +20,6 @@ FAILURES = {
     "error": "error()",
     "syntax": "(",
     "no functions": "",
-    "collision": "redis.register_function('GOOD', function() end)",
     "timeout": "while true do end",
     "retained memory": "local s redis.register_function('bad', function() return s end) s = ('x'):rep(2e6)",
     "memory": "local s = 'x' while true do s = s .. s end",
@@ -68,6 +67,29 @@ def test_failing_library_is_disabled_until_it_is_replaced(
     assert node.ask("FUNCTION", "LOAD", "REPLACE", GOOD.replace(b"good", b"bad")) == b"bad"
     assert node.ask("FCALL", "bad", 0) == 1
     assert node.error("FCALL", "other", 0) == "ERR Function not found"
+
+
+@pytest.mark.parametrize("way", ["stream", "restored stream", "administrator", "migration"])
+def test_every_copy_resolves_a_name_conflict_alike(make_node: Any, way: str) -> None:
+    rival = b"#!lua name=bad\nredis.register_function('GOOD', function() return 2 end)"
+    node, replica = make_node(enable_debug_command="yes"), make_node()
+    sender = node.connect()
+    sender.flags |= {"migration": CLIENT_MIGRATION, "administrator": 0}.get(way, CLIENT_PRIMARY)
+    if way == "migration":  # The target's library wins, although it is the earlier one.
+        node.ask("FUNCTION", "LOAD", GOOD)
+        node.ask("FUNCTION", "LOAD", rival, client=sender)
+    elif way == "stream":
+        for code in (rival, GOOD):
+            node.ask("FUNCTION", "LOAD", code, client=sender)
+    else:
+        node.ask("FUNCTION", "RESTORE", encode_dump([rival, GOOD]), client=sender)
+    check_disabled(node.ask, rival)
+    replica.client.flags |= CLIENT_PRIMARY
+    for args in node.recorder.commands:
+        replica.run(*args)
+    check_disabled(replica.ask, rival)
+    assert node.ask("DEBUG", "RELOAD") == b"OK"
+    check_disabled(node.ask, rival)
 
 
 def test_application_cannot_store_a_failing_library(node: Any) -> None:

@@ -123,3 +123,11 @@ def test_restore_rejects_duplicate_names_in_an_applications_payload(
     payload = seal(b"".join(bytes([rdb.OPCODE_FUNCTION2]) + rdb.encode_string(code.encode()) for code in codes))
     assert node.error("FUNCTION", "RESTORE", payload, policy) == f"ERR {duplicate} already exists"
     assert node.ask("FUNCTION", "DUMP") == before
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["table.concat", *(f"string.{each}" for each in ("find", "match", "gmatch", "gsub", "lower", "upper", "reverse"))],
+)
+def test_argument_error_names_the_wrapped_function(node: Any, name: str) -> None:
+    assert f"bad argument #1 to '{name.partition('.')[2]}'" in node.error("EVAL", f"return {name}(nil, 'a', 'b')", 0)
