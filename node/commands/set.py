@@ -14,11 +14,12 @@ from ..protocol.arguments.numbers import INT64_MAX, parse_cursor, parse_integer_
 from ..protocol.arguments.scan_options import ScanOptions, scan_reply
 from ..protocol.errors import CommandError, SyntaxError_
 from ..protocol.reply import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulk_array, integer
+from ..storage.types.rewrite import is_long_name
 from ..storage.types.set import operations as sets
 from ._sampling import sample_reply
 
 POP_BATCH_MEMBERS = 1024
-"""SPOP with a count is propagated as SREMs of no more members than this."""
+"""SPOP with a count is propagated as SREMs of this many members, or in one SREM if the key is long."""
 
 _UNORDERED_TIPS = ("nondeterministic_output_order",)
 _STORE_KEYS = key("OW update") + keys("RO access", 2)
@@ -191,8 +192,8 @@ def _pop_count(client: Client, args: list[bytes]) -> bytes:
     members = sets.sample(db, value, count)
     if 0 < count < sets.length(value):
         sets.remove(db, name, members, None, value)
-        batches = range(0, count, POP_BATCH_MEMBERS)
-        client.propagated = [[b"SREM", name, *members[at : at + POP_BATCH_MEMBERS]] for at in batches]
+        size = count if is_long_name(name) else POP_BATCH_MEMBERS
+        client.propagated = [[b"SREM", name, *members[at : at + size]] for at in range(0, count, size)]
     elif members:
         db.notify(name, b"spop")
         db.drop(name)

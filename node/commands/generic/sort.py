@@ -20,7 +20,7 @@ from ...storage.keyspace.slots import key_slot
 from ...storage.types.elements import elements_of, is_unordered
 from ...storage.types.hash import operations as hashes
 from ...storage.types.list import operations as lists
-from ...storage.types.rewrite import batched_commands
+from ...storage.types.rewrite import rewrite_key
 
 _DOUBLE = Struct("d")
 _ELEMENT_PATTERN = b"#"
@@ -111,7 +111,7 @@ def sort(client: Client, args: list[bytes]) -> bytes:
         elements = [b"" if element is None else bytes(element) for element in found]
         lists.store(db, options.store, elements)
         if options.has_unordered_ties:
-            client.propagate_as([b"DEL", options.store], *batched_commands([b"RPUSH", options.store], elements))
+            client.propagate_as([b"DEL", options.store], *rewrite_key(options.store, db.get_raw(options.store), None))
     elif db.get_raw(options.store) is not None:
         db.drop(options.store)
     return integer(len(found))

@@ -17,6 +17,7 @@ from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import EMPTY_BULK, array, bulk, bulk_array, integer
 from ...storage.int_dict import IntDict
 from ...storage.journal.optional import wrap_optional
+from ...storage.types.rewrite import is_long_name
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import Entry
 from ...storage.types.stream.groups import DELIVERIES_MAX, Group
@@ -30,7 +31,7 @@ from ...storage.types.stream.ids import (
     parse_start,
 )
 from ...storage.types.stream.value import Stream
-from .delete import batch_ids
+from .delete import split_ids
 from .groups import require_group
 from .read import check_repeated_names, create_consumer, setid_command, with_new_consumer
 
@@ -64,16 +65,19 @@ class _Claims:
     def _record(self, entry_id: int) -> None:
         self.changes += 1
         group = self._group
-        if group.pending[entry_id][0] is group.released:
-            self.effects.append([b"XACK", *self._names, format_id(entry_id)])
-        elif self._client.context.journal.active:
+        if self._client.context.journal.active:
             self.effects.append(claim_command(*self._names, group, entry_id, group.last_id))
 
     def drop(self, entry_id: int) -> None:
         """Remove an entry that was deleted from the stream from the pending ones."""
-        if entry_id in self._group.pending:
+        if (pending := self._group.pending.get(entry_id)) is None:
+            return
+        if pending[0] is self._group.released or is_long_name(pending[0].name):  # XCLAIM would name the owner.
+            self.changes += 1
+            self.effects.append([b"XACK", *self._names, format_id(entry_id)])
+        else:
             self._record(entry_id)
-            self._group.acknowledge(entry_id)
+        self._group.acknowledge(entry_id)
 
     def claim(self, entry_id: int, entry: Entry, when_ms: int, just_ids: bool, deliveries: int = -1) -> None:
         """Transfer an entry to the consumer with delivery time `when_ms`, unless it has not been idle long enough.
@@ -180,7 +184,7 @@ def xclaim(client: Client, args: list[bytes]) -> bytes:
             claims.drop(entry_id)
         elif options.force or entry_id in group.pending:
             claims.claim(entry_id, entry, when_ms, options.just_ids, options.deliveries)
-    if looks_like_read or (moved and not claims.changes):
+    if looks_like_read or (moved and not any(effect[0] == b"XCLAIM" for effect in claims.effects)):
         claims.changes += 1
         claims.effects.append(setid_command(args[1], args[2], group))
     return claims.finish(options.just_ids)
@@ -299,7 +303,7 @@ def xnack(client: Client, args: list[bytes]) -> bytes:
         rest = [b"FORCE"] if options.force else []
         if options.deliveries is not None:
             rest += [b"RETRYCOUNT", b"%d" % options.deliveries]
-        batches = batch_ids([], released)
+        batches = split_ids(args[1:3], released)
         client.propagated = [
             wrap_optional(args[1], *args[:4], b"IDS", b"%d" % len(ids), *ids, *rest) for ids in batches
         ]

@@ -1,12 +1,12 @@
 """XDEL, XDELEX, XACKDEL, XTRIM and the trimming options of XADD (Redis: t_stream.c).
 
 Effects are propagated as commands that older Redis versions understand: XDEL, XACK, XSETID and exact XTRIM.
+The exception is DELREF with a long key, which one XACK for each group would repeat.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 from ...execution.client import CLIENT_TRUSTED, Client
@@ -16,6 +16,8 @@ from ...protocol.arguments.options import Options, as_given, choice, option
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import ZERO, array, integer
 from ...storage.int_dict import IntDict
+from ...storage.journal.optional import wrap_optional
+from ...storage.types.rewrite import is_long_name
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX
 from ...storage.types.stream.ids import format_id, parse_id, parse_ids
@@ -29,7 +31,7 @@ LIMIT_MAX: Final = 1_000_000
 """The cap on the default LIMIT."""
 
 PROPAGATED_MAX_IDS: Final = 1000
-"""The most IDs in one propagated command."""
+"""The most IDs in one propagated command, unless it has a long name."""
 
 KEEPREF, DELREF, ACKED = REFERENCES = (b"KEEPREF", b"DELREF", b"ACKED")
 """How deletion treats consumer groups: keep their references, remove them, or only delete acknowledged entries."""
@@ -43,24 +45,36 @@ Effects = list[list[bytes]]
 
 def batch_ids(words: list[bytes], ids: list[int]) -> Effects:
     """Return commands made of `words` and a batch of the IDs."""
-    firsts = range(0, len(ids), PROPAGATED_MAX_IDS)
-    return [[*words, *map(format_id, ids[first : first + PROPAGATED_MAX_IDS])] for first in firsts]
+    return [[*words, *batch] for batch in split_ids(words, ids)]
+
+
+def split_ids(names: list[bytes], ids: list[int]) -> list[list[bytes]]:
+    """Format IDs in batches, for commands that each repeat `names`."""
+    size = len(ids) + 1 if any(map(is_long_name, names)) else PROPAGATED_MAX_IDS
+    return [[*map(format_id, ids[first : first + size])] for first in range(0, len(ids), size)]
 
 
 def _to_set(ids: list[int]) -> IntDict[None]:
     return IntDict((entry_id, None) for entry_id in ids)
 
 
-def _choose(references: bytes, name: bytes, stream: Stream, effects: Effects, ids: list[int], count: int) -> list[int]:
-    """Return up to `count` of the IDs that may be deleted. With DELREF, also remove them from all groups."""
-    if references == ACKED:
-        return stream.unreferenced(ids)[:count]
-    chosen = ids[:count]
-    if references == DELREF:
-        for group_name, group in stream.groups.items():
-            if group:
-                effects += batch_ids([b"XACK", name, group_name], [*filter(group.acknowledge, chosen)])
-    return chosen
+def _choose(references: bytes, stream: Stream, ids: list[int]) -> list[int]:
+    """Return the IDs that may be deleted."""
+    return stream.unreferenced(ids) if references == ACKED else ids
+
+
+def _remove_references(name: bytes, stream: Stream, ids: list[int]) -> Effects:
+    """Remove IDs from all groups. Return the effects, which must be propagated after the deletion of the entries."""
+    effects: Effects = []
+    is_changed, is_long = False, is_long_name(name)
+    for group_name, group in stream.groups.items():
+        if group and (acknowledged := [*filter(group.acknowledge, ids)]):
+            is_changed = True
+            if not is_long:
+                effects += batch_ids([b"XACK", name, group_name], acknowledged)
+    if is_changed and is_long:  # The entries are gone by then, so this removes only the references.
+        return [wrap_optional(name, b"XDELEX", name, DELREF, b"IDS", b"%d" % len(ids), *map(format_id, ids))]
+    return effects
 
 
 # Trimming
@@ -131,14 +145,21 @@ class Trimming:
             return 0
         limit = self._limit(client)
         scattered: list[int] = []
-        if self.references is None or self.references == KEEPREF:
+        chosen: list[int] = []
+        references = self.references
+        if references is None or references == KEEPREF:
             deleted = stream.trim(length, first_id, self.approximate, limit)
         else:
+
+            def choose(ids: list[int], count: int) -> list[int]:
+                ids = _choose(references, stream, ids)[:count]
+                chosen.extend(ids)
+                return ids
+
             # Entries before the first referenced one need not be examined one by one.
-            free_id = stream.first_referenced(unread=self.references == ACKED)
+            free_id = stream.first_referenced(unread=references == ACKED)
             deleted = stream.trim(length, min(free_id, first_id) if length is None else free_id, True, limit)
             if not limit or deleted < limit:
-                choose = partial(_choose, self.references, name, stream, effects)
                 more, scattered = stream.trim_selected(length, first_id, limit and limit - deleted, choose)
                 deleted += more
         if scattered:
@@ -148,6 +169,8 @@ class Trimming:
                 effects.append([b"XSETID", name, format_id(stream.last_id), b"MAXDELETEDID", format_id(highest)])
         if deleted > len(scattered):
             effects.append([b"XTRIM", name, b"MAXLEN", b"=", b"%d" % stream.length])
+        if references == DELREF:
+            effects += _remove_references(name, stream, chosen)
         return deleted
 
     def make_exact(self, args: list[bytes], stream: Stream) -> list[bytes]:
@@ -246,13 +269,13 @@ def xdelex(client: Client, args: list[bytes]) -> bytes:
     if stream is None:
         return array([NOT_FOUND] * len(id_args))
     ids = parse_ids(id_args)
-    effects: Effects = []
-    chosen = _choose(references, args[1], stream, effects, ids, len(ids))
+    chosen = _choose(references, stream, ids)
+    effects = _remove_references(args[1], stream, chosen) if references == DELREF else []
     deleted = streams.delete(client.db, args[1], stream, chosen)
     if effects and not deleted:
         client.db.keyspace.dirty += 1
     if (effects or deleted) and client.context.journal.active:
-        client.propagated = effects + batch_ids([b"XDEL", args[1]], deleted)
+        client.propagated = batch_ids([b"XDEL", args[1]], deleted) + effects
     unreported, unreferenced = _to_set(deleted), _to_set(chosen)
     replies = []
     for entry_id in ids:
@@ -283,13 +306,13 @@ def xackdel(client: Client, args: list[bytes]) -> bytes:
         return array([NOT_FOUND] * len(id_args))
     ids = parse_ids(id_args)
     acknowledged = [*filter(group.acknowledge, ids)]
-    effects: Effects = []
-    chosen = _choose(references, args[1], stream, effects, acknowledged, len(ids))
+    chosen = _choose(references, stream, acknowledged)
+    effects = _remove_references(args[1], stream, chosen) if references == DELREF else []
     deleted = streams.delete(client.db, args[1], stream, chosen)
     if acknowledged and not deleted:
         client.db.keyspace.dirty += 1
     if acknowledged and client.context.journal.active:
-        effects += batch_ids([b"XDEL", args[1]], deleted)
+        effects = batch_ids([b"XDEL", args[1]], deleted) + effects
         client.propagated = batch_ids([b"XACK", args[1], args[2]], acknowledged) + effects
     unreported, unreferenced = _to_set(acknowledged), _to_set(chosen)
     replies = []

@@ -14,6 +14,7 @@ from ...execution.command import KeySpec, command
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, array, bulk, check_reply_size, integer
+from ...storage.types.rewrite import REPEATED_NAME_MAX_BYTES
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX, Entry
 from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group, saturate
@@ -36,13 +37,12 @@ CLAIMS_INTERVAL_MIN_MS: Final = 10
 STREAM_REPEATS_MAX: Final = 4
 """XREADGROUP cannot stop at the output limit, so its reply must be in proportion to the streams."""
 
-SHORT_NAMES_MAX_BYTES: Final = 1024
 REPEATED_NAMES_MAX_BYTES: Final = 16 << 20
 
 
 def check_repeated_names(client: Client, names_bytes: int, count: int) -> None:
     """Raise CommandError if long names of a key, a group and a consumer would be journaled for too many entries."""
-    is_excessive = names_bytes > SHORT_NAMES_MAX_BYTES and names_bytes * count > REPEATED_NAMES_MAX_BYTES
+    is_excessive = names_bytes > REPEATED_NAME_MAX_BYTES and names_bytes * count > REPEATED_NAMES_MAX_BYTES
     if is_excessive and not client.flags & CLIENT_TRUSTED:
         raise CommandError(
             f"the key, group and consumer names have {names_bytes} bytes: use shorter names or fewer entries"
@@ -353,8 +353,8 @@ def xreadgroup(client: Client, args: list[bytes]) -> bytes:
     sources = []
     for name, position in request.streams:
         sources.append(_lookup_source(client, request, name, position))
-    if request.names_bytes > SHORT_NAMES_MAX_BYTES:
-        count = sum(min(request.count or ID_MAX, stream.length + len(group)) for _, stream, group, _ in sources)
+    if request.names_bytes > REPEATED_NAME_MAX_BYTES:
+        count = sum(min(request.count or ID_MAX, stream.length + len(group) or 1) for _, stream, group, _ in sources)
         check_repeated_names(client, request.names_bytes, count)
     before, now_ms = client.db.keyspace.dirty, client.clock.unix_ms
     propagated: Effects = []

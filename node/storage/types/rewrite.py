@@ -1,6 +1,7 @@
 """Encode a key as the commands that recreate it, for slot migration and for an AOF without an RDB preamble.
 
-A large value is split into commands of bounded size, so that none of them stalls the node that runs it.
+A large value is split into commands of bounded size, so that none of them stalls the node that runs it. Each of those
+commands repeats the key, so a value with a long key is written as one RESTORE instead.
 """
 
 from __future__ import annotations
@@ -19,6 +20,14 @@ ELEMENTS_MAX: Final = 512
 COMMAND_MAX_BYTES: Final = 1 << 20
 """The most data in one command, unless a single element of a collection is larger."""
 
+REPEATED_NAME_MAX_BYTES: Final = 1024
+"""A longer name of a key, a group or a consumer must not be journaled again for each element or batch."""
+
+
+def is_long_name(name: bytes) -> bool:
+    """Return whether repeating a name would make commands much larger than the data that they describe."""
+    return len(name) > REPEATED_NAME_MAX_BYTES
+
 
 def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
     """Yield the commands that recreate a key on a node that lacks it. The value must not change meanwhile."""
@@ -26,7 +35,9 @@ def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
         ttl = [] if expiry_ms is None else [b"PXAT", b"%d" % max(1, expiry_ms)]  # SET rejects a time before 1970.
         yield [b"SET", key, value, *ttl]
         return
-    if type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
+    if is_long_name(key):
+        yield restore_command(key, value)
+    elif type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
         yield [b"HSET", key, *strings_of(value, 0, count)]  # The commonest collection, without unpacking it.
     else:
         yield from type_of(value).rewrite(key, unpacked(value))
@@ -35,7 +46,7 @@ def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
 
 
 def restore_command(key: bytes, value: Any) -> list[bytes]:
-    """Return a RESTORE command, which can recreate a small value of any type."""
+    """Return a RESTORE command, which can recreate a value of any type."""
     return [b"RESTORE", key, b"0", dump_value(value), b"REPLACE"]
 
 

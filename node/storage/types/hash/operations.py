@@ -37,6 +37,7 @@ from ..packed import (
     with_entries,
     without_entries,
 )
+from ..rewrite import REPEATED_NAME_MAX_BYTES, is_long_name
 from .value import LISTPACK, NO_FIELD, NO_TTL, Hash
 
 Found = Hash | Packed
@@ -48,7 +49,6 @@ DELETED_MAX_FIELDS = 1024
 DRAWS_MAX = 64
 """The limit on retries after drawing expired fields. If most fields just expired, a sample may be too small."""
 
-_REPEATED_KEY_MAX_BYTES = 1024
 
 # Lookups
 
@@ -338,7 +338,7 @@ def _expire_lazily(db: Database, key: bytes, value: Hash, fields: list[bytes]) -
     expired = _expired(db, value, fields)
     if expired and db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
         # As in Redis, each field gets its own HDEL, unless that would repeat a long key.
-        batches = [[field] for field in expired] if len(key) <= _REPEATED_KEY_MAX_BYTES else [[*expired]]
+        batches = [[*expired]] if is_long_name(key) else [[field] for field in expired]
         for index, batch in enumerate(batches):
             _expire(db, key, value, batch, () if index else expired)
     return expired
@@ -369,13 +369,16 @@ def _unpack_stored(db: Database, key: bytes) -> Hash:
 
 
 def expire_due(db: Database, limit: int) -> bool:
-    """Delete up to `limit` expired fields of one hash. Return whether there may be more."""
+    """Delete up to `limit` expired fields of one hash. Return whether there may be more.
+
+    The limit grows with a long key, because each call journals the key.
+    """
     now_ms = db.keyspace.clock.unix_ms
     keys = db.subexpires.due(now_ms, 1)
     for key in keys or ():
         value = _unpack_stored(db, key)
         assert value.expiries is not None
-        fields = value.expiries.due(now_ms, limit)
+        fields = value.expiries.due(now_ms, limit * (1 + len(key) // REPEATED_NAME_MAX_BYTES))
         if fields:
             _expire(db, key, value, fields, fields)
         elif fields is None:

@@ -74,7 +74,8 @@ class StreamType(ValueType[Stream]):
 
     def rewrite(self, key: bytes, value: Stream) -> Commands:
         elements = value.length + sum(map(len, value.groups.values()))
-        if elements > rewrite.ELEMENTS_MAX or value.size_bytes(samples=0) > rewrite.COMMAND_MAX_BYTES:
+        is_large = elements > rewrite.ELEMENTS_MAX or value.size_bytes(samples=0) > rewrite.COMMAND_MAX_BYTES
+        if is_large and not any(map(rewrite.is_long_name, _names(value))):
             yield from _rewrite_large(key, value)
         else:
             yield rewrite.restore_command(key, value)
@@ -342,6 +343,14 @@ def _rewrite_large(key: bytes, stream: Stream) -> Commands:
         for producer, entries in stream.producers.items():
             for idempotent_id, entry_id in entries:
                 yield wrap_optional(key, b"XIDMPRECORD", key, producer, idempotent_id, format_id(entry_id))
+
+
+def _names(stream: Stream) -> Iterator[bytes]:
+    for name, group in stream.groups.items():
+        yield name
+        yield from group.consumers
+    if stream.producers is not None:
+        yield from (name for name, _ in stream.producers.items())
 
 
 def _without_entries(stream: Stream) -> Stream:

@@ -18,6 +18,7 @@ from .series import Series, Settings
 T = TypeVar("T")
 
 TIMED_OUT: Final = CommandError("TSDB: the sample was not added within ts.timeout. Send it again, in a smaller batch.")
+REPEATED_NAME_MAX_BYTES: Final = 1024
 _DEFAULTS: Final = Settings()
 _COMBINE: Final[dict[str, Callable[[float, float], float]]] = {"min": min, "max": max, "sum": operator.add}
 _INVALID_INCREMENT: Final = "TSDB: invalid increase/decrease value"
@@ -135,6 +136,7 @@ class Writer:
         if name not in batches:
             for linked in stored.linked_keys() if batches else ():
                 if linked in batches:  # Both sides of a rule write to its destination, so their order matters.
+                    batches[linked].check_early_flush()
                     batches.pop(linked).flush()
             if series.try_append(time_ms, value) or (policy == "last" and series.try_replace_last(time_ms, value)):
                 self._context.mark_modified(name, self._event)
@@ -202,6 +204,11 @@ class _Batch:
         if time_ms >= self._last_ms:
             self._last_ms, self._last_value = time_ms, value
         return time_ms
+
+    def check_early_flush(self) -> None:
+        """Raise CommandError if alternating samples could journal the long name of a destination again and again."""
+        if any(len(name) > REPEATED_NAME_MAX_BYTES for name in self._destinations or ()):
+            raise CommandError("TSDB: the source has a rule with a long key name. Send this sample separately.")
 
     def flush(self) -> None:
         samples = sorted(self._samples, key=operator.itemgetter(0))
