@@ -16,8 +16,9 @@ _SMALLEST_SHOWN_NS = 1024
 
 def bucket_of(duration_ns: int) -> int:
     """Return the index of a duration's bucket."""
-    duration_ns = min(duration_ns, TIME_MAX_NS)
-    shift = max(duration_ns.bit_length() - STEP_BITS - 1, 0)
+    if duration_ns > TIME_MAX_NS:
+        duration_ns = TIME_MAX_NS
+    shift = (duration_ns >> STEP_BITS + 1).bit_length()
     return (shift << STEP_BITS) + (duration_ns >> shift)
 
 

@@ -173,11 +173,11 @@ class Dispatcher:
                     self.blocking.serve_after(client)
                 if client.pushed or client.flags & FINISH_FLAGS:
                     reply = self._finish(client, args, reply)
-                if len(reply) >= LARGE_REPLY_BYTES:
+                if is_large := len(reply) >= LARGE_REPLY_BYTES:
                     reply = self.admit_output(client, reply)
                 if reply:
                     client.out += reply
-                    if len(reply) >= LARGE_REPLY_BYTES and self.has_filled_time_slice(client):
+                    if is_large and self.has_filled_time_slice(client):
                         break
                 elif client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING) or self.has_filled_time_slice(client):
                     break  # The reply may have been queued among pushes.
