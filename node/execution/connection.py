@@ -57,10 +57,6 @@ TIME_SLICE_COMMANDS_MAX = 1024
 TIME_SLICE_OUTPUT_BYTES = 1 << 20
 """A time slice also ends after this much output, so that it is sent and checked against the limits."""
 
-CONGESTED_BYTES = 16 << 20
-CONGESTED_WAIT_MS = 1000
-"""With more unsent replies than this, a client's commands wait for as long as the client keeps reading."""
-
 QUEUED_COMMANDS_MAX = 100_000
 QUEUED_BYTES_MAX = 16 << 20
 """Limits on the commands queued behind a blocked one. Beyond them, the socket is not read."""
@@ -109,7 +105,6 @@ class Connection:
 
     __slots__ = (
         "_released_bytes",
-        "_writable_ms",
         "batch_commands",
         "client",
         "clock",
@@ -119,7 +114,6 @@ class Connection:
         "fd",
         "held_bytes",
         "hooks",
-        "is_congested",
         "is_read_queued",
         "is_throttled",
         "kind",
@@ -156,10 +150,6 @@ class Connection:
         self.closed = False
         self.close_after_reply = False
         self.writing = False
-        self._writable_ms = 0
-        """When the socket last made room for more output, or filled up."""
-        self.is_congested = False
-        """Whether commands wait until the client has read more of its replies."""
         self.watching = READABLE
         self.kind = "normal"
         """The client-output-buffer-limit class: normal, replica or pubsub."""
@@ -350,7 +340,7 @@ class Connection:
 
     def on_time_slice(self) -> None:
         client, queued = self.client, self.queued
-        if queued and not client.flags & _SUSPENDED and not self.is_throttled and not self.is_congested:
+        if queued and not client.flags & _SUSPENDED and not self.is_throttled:
             batch = [queued.popleft() for _ in range(min(TIME_SLICE_COMMANDS_MAX, len(queued)))]
             done = self._run(batch)
             if not client.flags & CLIENT_CLOSING:
@@ -429,11 +419,11 @@ class Connection:
     def send_later(self) -> None:
         """Send the output in a later iteration, once the socket is writable."""
         if not self.writing and not self.closed:
-            self.writing, self._writable_ms = True, self.clock.monotonic_ms
+            self.writing = True
             self._watch()
 
     def on_writable(self) -> None:
-        self.client.last_interaction_ms = self._writable_ms = self.clock.monotonic_ms
+        self.client.last_interaction_ms = self.clock.monotonic_ms
         self.reactor.schedule(self)
 
     @overridden_in_c("connection_flush")
@@ -462,8 +452,6 @@ class Connection:
             out.clear()
             if self.messages and not self._send_messages():
                 return
-            if self.is_congested:
-                self.check_congestion()
             if self.writing:
                 self.writing = False
                 self._watch()
@@ -474,28 +462,7 @@ class Connection:
             return
         del out[:sent]
         self.send_later()
-        self.check_congestion()
         self.hooks.check_output(self)
-
-    def check_congestion(self) -> None:
-        """Hold back the commands of a client that reads more slowly than they run, so that it stays within its limit.
-
-        A client that does not read at all may be waiting to write the rest of a pipeline, so its commands continue.
-        A gateway applies that rule to its own client, and so is always waited for.
-        """
-        client = self.client
-        is_congested = (
-            self.unsent_bytes > CONGESTED_BYTES
-            and self.kind == "normal"
-            and (client.backend is not None or self.clock.monotonic_ms - self._writable_ms < CONGESTED_WAIT_MS)
-        )
-        if is_congested is not self.is_congested:
-            self.is_congested = is_congested
-            self._watch()
-            if self.queued and not is_congested:
-                self.reactor.continue_later(self)
-            if client.frontend is not None:
-                client.frontend.pace_upstreams()
 
     def _send_messages(self) -> bool:
         """Send queued messages for at most one time slice. Return whether all were sent."""
@@ -513,14 +480,13 @@ class Connection:
                 break
         if messages:
             self.send_later()
-            self.check_congestion()
             self.hooks.check_output(self)
         return not messages
 
     def _watch(self) -> None:
         """Update the events that the reactor watches for."""
         events = WRITABLE if self.writing else 0
-        if self.client.flags & CLIENT_FORWARDING or self.is_throttled or self.is_congested or self.is_read_queued:
+        if self.client.flags & CLIENT_FORWARDING or self.is_throttled or self.is_read_queued:
             events = events or NO_EVENTS
         elif not self.close_after_reply:
             unread = self.parser.error is not None or (self.client.flags & CLIENT_BLOCKED and self._is_full())

@@ -27,7 +27,7 @@ log = logging.getLogger("pyredis")
 
 IMPLICIT_LIMIT_MIN_BYTES = 64 << 20
 IMPLICIT_LIMIT_MAX_BYTES = 1 << 30
-"""Without a hard limit, a client's output may reach `maxmemory`, within these bounds."""
+"""Without a hard limit, one reply may reach `maxmemory` within these bounds, and all unread output the upper bound."""
 
 
 class OutputLimits:
@@ -66,9 +66,9 @@ class OutputLimits:
             self._next_bytes = allocated.latest() + hard_bytes
         self._next_bytes = min(self._next_bytes, allocated.latest() + hard_bytes)
 
-    def _implicit_limit_bytes(self) -> int:
-        highest = max(IMPLICIT_LIMIT_MAX_BYTES, 2 * self._config.proto_max_bulk_len)
-        return int(min(highest, max(IMPLICIT_LIMIT_MIN_BYTES, self._config.maxmemory or highest)))
+    @property
+    def _implicit_max_bytes(self) -> int:
+        return int(max(IMPLICIT_LIMIT_MAX_BYTES, 2 * self._config.proto_max_bulk_len))
 
     def reply_max_bytes(self, client: Client) -> int:
         """Return the size of the largest reply that a client can get."""
@@ -78,7 +78,8 @@ class OutputLimits:
             return int(self._config.lua_memory_max)
         kind = "normal" if client.connection is None else client.connection.kind
         hard_bytes = 0 if client.called_from else self._config.client_output_buffer_limit[kind].hard_bytes
-        return hard_bytes or self._implicit_limit_bytes()
+        highest = self._implicit_max_bytes
+        return hard_bytes or int(min(highest, max(IMPLICIT_LIMIT_MIN_BYTES, self._config.maxmemory or highest)))
 
     def admit_reply(self, client: Client, size_bytes: int) -> None:
         """Raise CommandError if a reply is too large. As in Redis, a configured limit also disconnects the client."""
@@ -101,8 +102,8 @@ class OutputLimits:
             # A limit below the backlog size would disconnect replicas that the backlog can still serve.
             if size <= self._config.repl_backlog_size:
                 hard_bytes = soft_bytes = 0
-        elif not hard_bytes and size > IMPLICIT_LIMIT_MIN_BYTES:
-            hard_bytes = self._implicit_limit_bytes()
+        elif not hard_bytes:
+            hard_bytes = self._implicit_max_bytes
         now_ms = self._reactor.clock.monotonic_ms
         if soft_bytes and size > soft_bytes:
             connection.over_soft_since_ms = connection.over_soft_since_ms or now_ms

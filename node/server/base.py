@@ -270,8 +270,6 @@ class Server(KeyspaceHooks, ABC):
     def _check_clients(self) -> None:
         for client in [*self.clients.values()]:
             connection = client.connection
-            if connection is not None and connection.is_congested:
-                connection.check_congestion()
             if connection is not None and (connection.unsent_bytes or client.flags & CLIENT_REPLICA):
                 self.output_limits.check(connection)
         timeout_ms = self.config.timeout * 1000
@@ -285,7 +283,8 @@ class Server(KeyspaceHooks, ABC):
                 client.connection.close("idle timeout")
 
     def _may_be_silent(self, client: Client) -> bool:
-        return client.backend is not None or bool(client.flags & _NEVER_IDLE)
+        is_unread = client.connection is not None and bool(client.connection.queued)  # Its earlier commands come first.
+        return is_unread or client.backend is not None or bool(client.flags & _NEVER_IDLE)
 
     def _limit_requests(self) -> None:
         for client in self.clients.values():

@@ -155,12 +155,6 @@ class Frontend:
             self._held_pushes, self._held_bytes = None, 0
         if len(client.out) > TIME_SLICE_OUTPUT_BYTES:
             self._gateway.reactor.schedule(self._connection)
-            self.pace_upstreams()  # Some may be newer than the congestion.
-
-    def pace_upstreams(self) -> None:
-        """Read from the nodes only while the client keeps up with its replies."""
-        for upstream in self._upstreams.values():
-            upstream.set_reading(not self._connection.is_congested)
 
     def hold_pushes(self) -> None:
         if self._held_pushes is None:

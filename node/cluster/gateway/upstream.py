@@ -85,11 +85,6 @@ class Upstream:
         assert self._parser is not None
         self._parser.discard_replies()
 
-    def set_reading(self, is_reading: bool) -> None:
-        """Start or stop reading from the node."""
-        self._socket.reading = is_reading
-        self._socket.watch()
-
     def connect(self) -> None:
         """Start connecting. A failure may be reported before this returns."""
         self._socket.connect()

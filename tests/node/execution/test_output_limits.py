@@ -128,8 +128,11 @@ def test_reply_is_bounded_without_a_configured_limit(
     assert client.out.endswith(b"+PONG\r\n")
 
 
-def test_unread_output_is_bounded_without_a_configured_limit(node: Node, client: Client) -> None:
-    node.ask("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0", "maxmemory", "1mb")
+def test_unread_output_is_bounded_without_a_configured_limit(
+    node: Node, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyredis_cluster.node.execution.output_limits.IMPLICIT_LIMIT_MAX_BYTES", 64 * MEGABYTE)
+    node.ask("CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0", "proto-max-bulk-len", "2mb")
     assert send(node, client, *["GET string"] * REPEATS) < 150 * MEGABYTE
     assert client.close_reason == "output buffer limit"
 

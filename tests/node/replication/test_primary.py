@@ -21,7 +21,6 @@ class Wire:
         self.closed = ""
         self.kind = "normal"
         self.over_soft_since_ms = 0
-        self.is_congested = False
         self.writing = False
         self.fd = -1
         self.client = server.create_client()

@@ -17,16 +17,14 @@ def peak_bytes(gateway: Deployment) -> int:
 
 
 @pytest.mark.parametrize("through_gateway", [True, False])
-def test_client_that_reads_gets_a_pipeline_larger_than_its_limit(gateway: Deployment, through_gateway: bool) -> None:
+def test_pipeline_may_return_more_than_one_reply_may(gateway: Deployment, through_gateway: bool) -> None:
     size_bytes, count = 9 * MEGABYTE, 12
     gateway.connect(f"SETRANGE a {size_bytes - 1} x", f"CONFIG SET maxmemory {LIMIT_BYTES}")
     for setup in ([], ["HELLO 3", "CLIENT TRACKING ON"]):
         client = gateway.connect(*setup, port=gateway.port if through_gateway else gateway.far.port)
-        client.send(*["GET a", "INCR {a}count"] * count, "DEL {a}count")
-        assert [(len(client.read()), client.read()) for _ in range(count)] == [
-            (size_bytes, number + 1) for number in range(count)
-        ]
-        assert client.read() == 1
+        sizes = [size for number in range(1, count + 1) for size in (size_bytes, number)]
+        client.send(*(f"GETRANGE a 0 {size - 1}" for size in sizes))
+        assert [len(client.read()) for _ in sizes] == sizes
 
 
 @pytest.mark.parametrize("through_gateway", [True, False])
