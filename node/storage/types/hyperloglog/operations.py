@@ -43,8 +43,10 @@ def add(db: Database, key: bytes, elements: list[bytes]) -> bool:
 def union(db: Database, keys: list[bytes]) -> tuple[bytes, bool]:
     """Return the maximum of each register over the keys, and whether any of them is dense."""
     merged, is_dense = bytes(hll.REGISTERS), False
-    for value in {key: db.lookup_read(key) for key in keys}.values():
-        if value is not None:
+    seen = set()
+    for key in keys:
+        if (value := db.lookup_read(key)) is not None and key not in seen:
+            seen.add(key)
             merged = hll.union(merged, hll.registers(require(value)))
             is_dense = is_dense or hll.is_dense(value)
     return merged, is_dense
