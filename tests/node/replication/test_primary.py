@@ -22,6 +22,7 @@ class Wire:
         self.kind = "normal"
         self.over_soft_since_ms = 0
         self.writing = False
+        self.queued = ()
         self.fd = -1
         self.client = server.create_client()
         self.client.connection = self  # type: ignore[assignment]
