@@ -14,6 +14,8 @@ from pyredis_cluster.node.storage.types.rewrite import rewrite_key
 
 from tests.support.node import Node
 
+pytestmark = pytest.mark.exhaustive
+
 NAME_BYTES = 300_000
 COPIES_MAX = 8
 GROUPS = 30
