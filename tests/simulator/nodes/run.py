@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import groupby
 
-from pyredis_cluster.chaos.history import Event, LossWindow, Operation
+from pyredis_cluster.chaos.history import Event, Operation
 from pyredis_cluster.chaos.workloads import UniqueWrites
 from pyredis_cluster.errors import NodeRefused, OperatorError
 
@@ -21,13 +21,13 @@ from .bugs import BUGS
 from .faults import FAULTS, Injection
 from .invariants import ElectionAudit, RestartAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, Load
-from .losses import Losses
 from .machine.disk import Directory
 from .machine.event_loop import seed_trio
 from .plan import Plan, Step
 from .settings import Settings
 from .stdlib import count_only, simulate_stdlib
 from .timeline import Violation
+from .truth import Truth
 from .world import DATA_DIRECTORY, Node, World
 
 LOG_WAIT_S = 0.2
@@ -83,9 +83,9 @@ class Run:
         self._load = Load(world)
         count_only(self._load.slots)
         self._history = self._load.history
-        self._losses = Losses(world, self._load.slots)
+        self._truth = Truth(world)
         self._probes = UniqueWrites(self._load.tags)
-        self._backups: dict[Node, tuple[Directory, float]] = {}
+        self._backups: dict[Node, Directory] = {}
         self._faults = Counter[str]()
         self._undecided_keys = 0
 
@@ -134,10 +134,9 @@ class Run:
         node = rng.choice(world.data_nodes)
         directory = node.machine.disk.find(DATA_DIRECTORY)
         assert isinstance(directory, Directory)
-        self._backups[node] = deepcopy(directory), self._losses.saved_s[node]
+        self._backups[node] = deepcopy(directory)
 
         world.timeline.note("", f"[episode {episode}: the shards are {world.list_shards()}]")
-        self._losses.begin_episode()
         with self._load.running():
             for thread in [world.operator.spawn("fault", partial(self._inject, step)) for step in steps]:
                 thread.join()
@@ -148,7 +147,7 @@ class Run:
         for node in world.nodes:
             node.may_exit = False
 
-        self._history.events += self._losses.end_episode()
+        self._truth.check()
         checks.check_copies(world)
         self._load.catalog.check()
         self._read_back(self._history.events[first_event:])
@@ -163,7 +162,7 @@ class Run:
         self._load.burst()
         world.scheduler.sleep(0 if step.log_lines else rng.uniform(0, BURST_S))
         try:
-            steps = fault.inject(Injection(fault, str(step), world, self._load, self._losses, self._backups, rng))
+            steps = fault.inject(Injection(fault, str(step), world, self._load, self._truth, self._backups, rng))
             for _ in steps or [None]:
                 self._faults[fault.name] += 1
                 world.scheduler.sleep(step.hold_s if steps else MOMENT_S)
@@ -205,14 +204,14 @@ class Run:
 
     def _save(self) -> None:
         """Get all writes onto all disks, so that no later crash may lose them."""
-        world, now_s = self._world, self._world.scheduler.now_s
+        world = self._world
         for node in world.data_nodes:
             with suppress(NodeRefused):  # A child is saving.
                 if world.settings.has_aof:
                     node.machine.disk.sync_all()
+                    self._truth.on_saved(node)
                 else:
                     node.call("SAVE")
-                self._losses.saved_s[node] = now_s
 
     # Checks that send commands
 
@@ -224,10 +223,10 @@ class Run:
         with closing(driver.client):
             driver.read_all([*map(self._probes.write, self._load.tags), *(each for each in reads if each.key in keys)])
         relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
-        self._undecided_keys += checks.check_operations(relevant)
+        self._undecided_keys += checks.check_operations([*relevant, *self._truth.losses])
 
     def _check_search(self, node: Node) -> str | None:
-        if not self._world.settings.is_cluster and any(each.start_s == 0 for each in self._history.select(LossWindow)):
+        if not self._world.settings.is_cluster and self._truth.has_rewound:
             with suppress(NodeRefused):  # Its definition may have been lost with the keys.
                 node.call(*CREATE_INDEX)
         return checks.check_search(self._world, node)

@@ -9,9 +9,9 @@ from random import Random
 from pyredis_cluster.errors import OperatorError
 
 from ..load import Load
-from ..losses import Losses
 from ..machine.disk import Directory
 from ..settings import Settings
+from ..truth import Truth
 from ..world import Node, World
 
 Steps = Iterator[None]
@@ -55,15 +55,15 @@ class Injection:
     """One use of a fault.
 
     Attributes:
-        backups: An earlier data directory of each node, with its `Losses.saved_s`.
+        backups: An earlier data directory of each node.
     """
 
     fault: Fault
     label: str
     world: World
     load: Load
-    losses: Losses
-    backups: dict[Node, tuple[Directory, float]]
+    truth: Truth
+    backups: dict[Node, Directory]
     rng: Random
 
     def choose(self, nodes: Sequence[Node]) -> Node:
@@ -77,7 +77,6 @@ class Injection:
     def hit(self, *nodes: Node, detail: object = "") -> None:
         """Record that the fault is about to affect these nodes."""
         self.world.timeline.note("FAULT", f"{self.label} {' '.join(node.name for node in nodes)} {detail}".rstrip())
-        self.losses.on_fault(nodes, is_planned=self.fault.is_planned)
 
     def hit_one(self, nodes: Sequence[Node] | None = None, detail: object = "") -> Node:
         node = self.choose(self.world.nodes if nodes is None else nodes)

@@ -213,7 +213,7 @@ def slow_disk(run: Injection) -> Steps:
     return _set(run.hit_one(detail=f"{sync_s} s").machine.disk, "sync_s", sync_s, 0.003)
 
 
-def _replace_files(run: Injection, node: Node, files: Directory, saved_s: float) -> Steps:
+def _replace_files(run: Injection, node: Node, files: Directory) -> Steps:
     """Restart with other data files. Its votes stay, because a node must not vote after it has lost those."""
     node.machine.cut_power()
     directory = node.machine.disk.find(DATA_DIRECTORY)
@@ -221,23 +221,20 @@ def _replace_files(run: Injection, node: Node, files: Directory, saved_s: float)
     changes: dict[str, File | Directory | None] = dict.fromkeys(directory.entries) | deepcopy(files.entries)
     directory.change({name: inode for name, inode in changes.items() if name not in _VOTE_FILES})
     node.machine.disk.sync_all()
-    if files.entries:
-        run.losses.on_disk_replaced(node, saved_s)
-    else:
-        run.losses.on_disk_erased(node)
+    run.truth.on_files_changed(node)
     yield
     node.start()
 
 
 @fault(0.5, applies=lambda settings: _has_files(settings) and settings.replicas)
 def empty_disk(run: Injection) -> Steps:
-    return _replace_files(run, run.hit_one(run.world.data_nodes), Directory(), 0)
+    return _replace_files(run, run.hit_one(run.world.data_nodes), Directory())
 
 
 @fault(0.5, applies=lambda settings: _has_files(settings) and settings.replicas)
 def old_disk(run: Injection) -> Steps:
     node = run.hit_one([*run.backups])
-    return _replace_files(run, node, *run.backups[node])
+    return _replace_files(run, node, run.backups[node])
 
 
 @fault(2, applies=_has_files)
@@ -256,9 +253,7 @@ def damage_file(run: Injection) -> Steps:
     world.timeline.note("", f"[{kind} in {name}]")
     is_log = name.endswith("incr.aof")
     if is_log and kind in ("zeros", "truncation"):  # These may pass for a torn tail.
-        run.losses.on_disk_replaced(node, 0)
-    elif world.settings.replicas and world.settings.topology != "standalone":
-        run.losses.on_disk_erased(node)
+        run.truth.on_files_changed(node)
     node.start()
     yield
     if file.data == damaged and not (node.is_ready and not node.data.state.is_damaged):

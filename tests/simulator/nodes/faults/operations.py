@@ -58,7 +58,7 @@ def failover(run: Injection) -> None:
 @fault(0.5, applies=_has_elections)
 def forced_failover(run: Injection) -> None:
     replica = run.hit_one(run.world.list_replicas())
-    run.losses.on_forced_failover(replica)
+    run.truth.rules.on_forced(replica)
     replica.call("CLUSTER", "FAILOVER", "FORCE")
 
 
@@ -111,7 +111,6 @@ def _can_spare_a_replica(settings: Settings) -> bool:
 def move_replica(run: Injection) -> None:
     primary = run.choose(run.world.list_primaries())
     replica = run.hit_one(run.world.list_replicas(), f"to {primary}")
-    run.losses.on_regrouping()
     replica.call("CLUSTER", "REPLICATE", primary.core.myself.id)
 
 
@@ -122,11 +121,9 @@ def rejoin(run: Injection) -> Steps:
     node, primary = run.hit_one(world.list_replicas()), run.choose(world.list_primaries())
     node_id, remaining = node.core.myself.id, [each for each in world.data_nodes if each is not node]
     others = [each for each in world.list_replicas() if each is not node]
-    run.losses.on_regrouping()
     with ExitStack() as stack:
         if others and run.rng.random() < 0.7:
             absent = run.hit_one(others, "is down")
-            run.losses.on_fault([absent], is_planned=False)
             absent.machine.cut_power()
             stack.callback(absent.start)
             run.sleep_up_to(0.3)
@@ -153,9 +150,7 @@ def rejoin(run: Injection) -> Steps:
 @fault(0.3, is_planned=True, applies=_can_spare_a_replica)
 def drain_shard(run: Injection) -> None:
     """Move all slots of a primary, which may then become a replica of the target."""
-    source, target, _ = _plan_move(run, is_atomic=True)
-    run.losses.on_migration(run.load.slots, is_atomic=True)
-    run.losses.on_regrouping()
+    source, target, _ = _plan_move(run)
     with AdminConnection(source.address, run.world.access) as connection:
         start_job(connection, [*slots_of(source.core.myself.record.slots)], target.core.myself.id)
 
@@ -163,18 +158,17 @@ def drain_shard(run: Injection) -> None:
 # Slot migrations
 
 
-def _plan_move(run: Injection, *, is_atomic: bool) -> tuple[Node, Node, int]:
+def _plan_move(run: Injection) -> tuple[Node, Node, int]:
     primaries, slot = run.world.list_primaries(), run.rng.choice(run.load.slots)
     source = run.choose([node for node in primaries if node.data.cluster.owns_all([slot])])
     target = run.choose([node for node in primaries if node is not source])
     run.hit(detail=f"slot {slot} from {source} to {target}")
-    run.losses.on_migration([slot], is_atomic=is_atomic)
     return source, target, slot
 
 
 @fault(6, is_planned=True, applies=_has_shards)
 def migrate_slots(run: Injection) -> None:
-    source, target, slot = _plan_move(run, is_atomic=True)
+    source, target, slot = _plan_move(run)
     rate = run.rng.choice([(), ("MAXRATE", 5000)])
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id, *rate)
     run.load.burst()
@@ -186,7 +180,7 @@ def migrate_slots(run: Injection) -> None:
 @fault(0.5, is_planned=True, applies=_has_shards)
 def reshard(run: Injection) -> None:
     """Run the tool, which retries through failovers."""
-    _, target, slot = _plan_move(run, is_atomic=True)
+    _, target, slot = _plan_move(run)
     shard = next(members for members in run.world.list_shards() if target in members)
     goal = Goal(frozenset(node.core.myself.id for node in shard), (slot,))
     Resharder([node.address for node in run.world.data_nodes], run.world.access, [goal], lambda _: None).run()
@@ -194,7 +188,7 @@ def reshard(run: Injection) -> None:
 
 @fault(1.5, is_planned=True, applies=_has_shards)
 def import_slots(run: Injection) -> None:
-    source, target, slot = _plan_move(run, is_atomic=True)
+    source, target, slot = _plan_move(run)
     if run.world.settings.directives.get("min-sync-replicas") and [target] in run.world.list_shards():
         raise OperatorError("a spare would retry until it has a replica")
     target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
@@ -205,7 +199,7 @@ def import_slots(run: Injection) -> None:
 
 @fault(1.5, is_planned=True, applies=lambda settings: _has_shards(settings) and not settings.is_sync)
 def migrate_keys(run: Injection) -> None:
-    source, target, slot = _plan_move(run, is_atomic=False)
+    source, target, slot = _plan_move(run)
     with read_topology([source.address], run.world.access) as topology:
         members = {member.address: member for member in topology.primaries}
         if not {source.address, target.address} <= members.keys():

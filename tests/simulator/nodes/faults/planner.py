@@ -80,8 +80,6 @@ def apply(run: Injection) -> None:
     replicas = run.rng.randint(min(1, world.settings.replicas), 2)
     shards = run.rng.randint(1, count // (1 + replicas))
     run.hit(detail=f"{shards}x{1 + replicas}")
-    run.losses.on_migration(run.load.slots, is_atomic=True)
-    run.losses.on_regrouping()
     _watch_until_matched(run, shards, replicas)
 
 
@@ -91,7 +89,7 @@ def lose_volume(run: Injection) -> None:
     if len(sizes := {*map(len, shards)}) > 1 or sizes == {1}:
         raise OperatorError("no spec describes these shards")
     wipe(node := run.hit_one(run.world.data_nodes))
-    run.losses.on_disk_erased(node)
+    run.truth.on_files_changed(node)
     run.sleep_up_to(1)
     node.start()
     _watch_until_matched(run, len(shards), len(shards[0]) - 1)

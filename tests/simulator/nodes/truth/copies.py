@@ -1,0 +1,162 @@
+"""What one node has in memory, what its disk must have, and what it knows about the others."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import reduce
+from math import inf
+from typing import NamedTuple
+
+from pyredis_cluster.gossip.model.sync_set import SyncSet
+from pyredis_cluster.node.execution.client import Client
+
+from ..world import Node
+from .contents import Content, Reader
+from .history import ROOT, Candidates, History, Version
+
+
+@dataclass
+class Promise:
+    """The versions that a node must at least load, by the table "Persistence" of consistency.md."""
+
+    after_crash: Version = ROOT
+    after_power_cut: Version = ROOT
+
+    def raise_to(self, version: Version, *, is_synced: bool) -> None:
+        if not self.after_crash.includes(version):
+            self.after_crash = version
+        if is_synced and not self.after_power_cut.includes(version):
+            self.after_power_cut = version
+
+    def lower_to(self, version: Version) -> None:
+        """Allow that the files have been, or will be, replaced with this version."""
+        self.after_crash, self.after_power_cut = self.after_crash.meet(version), self.after_power_cut.meet(version)
+
+
+class Reply(NamedTuple):
+    """A reply that a primary has computed from `version`. It follows `position` bytes of the client's output."""
+
+    position: int
+    version: Version
+    time_s: float
+    is_synchronous: bool
+
+
+class Report(NamedTuple):
+    """What a copy really held when it described itself to another node."""
+
+    copy: Copy
+    candidates: Candidates
+    can_lead: bool
+    has_followed: bool
+    is_stopping: bool
+
+
+@dataclass(eq=False)
+class Shard:
+    """A history, and the copy that extends it.
+
+    Attributes:
+        term: Orders the leaders. It is the highest one so far.
+        members: The latest process of each node that was last seen in this shard.
+        sync_set: The last one that a leader has known to be chosen.
+        proposals: The sets that have been sent to the voters, each with its proposer.
+    """
+
+    history: History = field(default_factory=History)
+    leader: Copy | None = None
+    term: tuple[int, ...] = ()
+    members: dict[Node, Copy] = field(default_factory=dict)
+    sync_set: SyncSet | None = None
+    proposals: list[tuple[Copy, SyncSet]] = field(default_factory=list)
+
+
+class Copy:
+    """The data of one process, from its start until the node's next one.
+
+    Attributes:
+        candidates: Empty until the data has been loaded.
+        depth: The number of commands in progress. Only the content between two commands is a version.
+        term: Under which it serves as a primary, or None.
+        has_followed: Whether it has been in sync with a primary of its shard.
+        saving: The version that the latest background save writes.
+        reports: The latest one that it has received from each node.
+        deposed_s: When another copy took over while this one was still serving.
+        may_lag: Whether it has a reason not to know of that.
+    """
+
+    def __init__(self, node: Node, promise: Promise, now_s: float) -> None:
+        self.node = node
+        self.process = node.process
+        self.data = node.data
+        self.promise = promise
+        self.started_s = now_s
+        self.has_lacked_memory = False
+        self.saving = ROOT
+        self.reader = Reader(self.data.keyspace.databases)
+        self.content: Content | None = None
+        self.candidates: Candidates = ()
+        self.depth = 0
+        self.is_primary = self.has_been_replica = self.has_followed = self.has_loaded_nothing = self.may_lag = False
+        self.shard: Shard | None = None
+        self.term: tuple[int, ...] | None = None
+        self.deposed_s = inf
+        self.reports: dict[Node, Report] = {}
+        self._replies: dict[Client, deque[Reply]] = {}
+
+    def __repr__(self) -> str:
+        return self.node.name
+
+    @property
+    def is_loaded(self) -> bool:
+        return self.process.is_alive and self.node.is_ready and not self.data.state.is_loading
+
+    @property
+    def is_persistent(self) -> bool:
+        return bool(self.data.config.appendonly or self.data.config.save)
+
+    def list_known(self) -> Candidates:
+        """Return the versions that it has, or that the node will load."""
+        if self.process.is_alive and self.candidates:
+            return self.candidates
+        return [self.promise.after_crash]
+
+    @property
+    def lowest(self) -> Version:
+        """The latest version that it certainly includes."""
+        return reduce(Version.meet, self.candidates)
+
+    def is_in_set(self, sync_set: SyncSet) -> bool:
+        """Return whether this very process is an in-sync member."""
+        core = self.data.cluster.core
+        return (core.myself.id, core.durability.incarnation) in sync_set.members
+
+    def may_include(self, version: Version) -> bool:
+        return any(each.includes(version) for each in reversed(self.candidates))
+
+    def report(self) -> Report:
+        data, state = self.data, self.data.state
+        is_sound = self.has_followed or not (data.append_only.error or data.persistence.rejects_writes)
+        is_learner = data.config.cluster_enabled and data.cluster.core.myself.is_learner
+        can_lead = is_sound and not (state.is_shutting_down or state.is_stopping or state.is_damaged or is_learner)
+        return Report(self, self.candidates if self.is_loaded else (), can_lead, self.has_followed, state.is_stopping)
+
+    def add_reply(self, client: Client, version: Version, now_s: float) -> None:
+        """Record the reply that is about to be added to a client's output."""
+        assert client.connection is not None
+        position = client.net_output_bytes + client.connection.unsent_bytes
+        reply = Reply(position, version, now_s, self.data.state.is_synchronous)
+        self._replies.setdefault(client, deque()).append(reply)
+
+    def take_sent_replies(self) -> Iterator[Reply]:
+        """Yield each client's latest reply that has begun to leave this process since the last call."""
+        for client, replies in [*self._replies.items()]:
+            sent = None
+            while replies and replies[0].position < client.net_output_bytes:
+                sent = replies.popleft()
+            if not replies or client.connection is None:
+                del self._replies[client]
+            if sent is not None:
+                yield sent

@@ -1,0 +1,139 @@
+"""Every content that any primary has had, as a tree of versions. A shard's history is one path from its root."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from .contents import Changes, Content, compare, describe_changes, may_expire_to
+
+
+@dataclass(eq=False)
+class Version:
+    """The content of a primary after one change.
+
+    Attributes:
+        depth: Its distance from the root, which is empty.
+        is_move: Whether a migration has made the change, so that the keys are older than the version.
+        is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.
+    """
+
+    content: Content
+    parent: Version | None = None
+    changes: Changes = field(default_factory=dict)
+    depth: int = 0
+    time_s: float = 0
+    writer: str = ""
+    is_move: bool = False
+    is_acknowledged: bool = False
+
+    def __repr__(self) -> str:
+        return f"v{self.depth} ({self.writer}, {self.time_s:.4f})" if self.parent else "nothing"
+
+    def ancestors(self) -> Iterator[Version]:
+        """Yield this version and all earlier ones, the latest first."""
+        version: Version | None = self
+        while version is not None:
+            yield version
+            version = version.parent
+
+    def meet(self, other: Version) -> Version:
+        """Return the latest version that both include."""
+        first, second = self, other
+        while first is not second:
+            first, second = (first, second) if first.depth >= second.depth else (second, first)
+            assert first.parent is not None
+            first = first.parent
+        return first
+
+    def includes(self, other: Version) -> bool:
+        return self.depth >= other.depth and self.meet(other) is other
+
+    def since(self, ancestor: Version) -> list[Version]:
+        """Return the versions after an ancestor, up to this one, the earliest first."""
+        return [each for each, _ in zip(self.ancestors(), range(self.depth - ancestor.depth), strict=False)][::-1]
+
+    def acknowledge(self) -> None:
+        for version in self.ancestors():
+            if version.is_acknowledged:
+                return
+            version.is_acknowledged = True
+
+
+ROOT = Version(Content(), is_acknowledged=True)
+
+Candidates = Sequence[Version]
+"""The versions that a copy may be at, the earliest first. There are several if a content has recurred."""
+
+
+def _may_expire_to(before: Content, after: Content, now_ms: int) -> bool:
+    are_due = all(entry.due_ms <= now_ms for entry in before - after)
+    return are_due and all(may_expire_to(*change, now_ms) for change in compare(before, after).values())
+
+
+class Versions:
+    """All versions, by their content."""
+
+    def __init__(self) -> None:
+        self._all = [ROOT]
+        self._by_content = {ROOT.content: [ROOT]}
+
+    def add(self, parent: Version, content: Content, *, time_s: float, writer: str) -> Version:
+        changes = compare(parent.content, content)
+        self._all.append(version := Version(content, parent, changes, parent.depth + 1, time_s, writer))
+        self._by_content.setdefault(content, []).append(version)
+        return version
+
+    def find(self, content: Content, now_ms: int) -> Candidates:
+        """Return the versions with this content, in a list that grows if the content recurs.
+
+        Failing that, return those that it has just left. A replica can stop in the middle of two kinds of change: a
+        primary journals an expiry ahead of the command that has noticed it, and imported keys piece by piece.
+        """
+        if found := self._by_content.get(content):
+            return found
+        return [version for version in self._all if _may_expire_to(version.content, content, now_ms)] or [
+            version.parent
+            for version in self._all
+            if version.is_move and version.parent
+            if all(entry.key in version.changes for entry in version.parent.content ^ content)
+        ]
+
+    def explain(self, content: Content) -> str:
+        """Say how a content differs from the most similar version."""
+        nearest = min(reversed(self._all), key=lambda version: len(version.content ^ content))
+        return f"compared with {nearest}, {describe_changes(compare(nearest.content, content))}"
+
+
+class History:
+    """The versions that a shard has not lost."""
+
+    def __init__(self) -> None:
+        self._path = [ROOT]
+
+    @property
+    def head(self) -> Version:
+        return self._path[-1]
+
+    @property
+    def acknowledged(self) -> Version:
+        return next(version for version in reversed(self._path) if version.is_acknowledged)
+
+    def __contains__(self, version: Version) -> bool:
+        return version.depth < len(self._path) and self._path[version.depth] is version
+
+    def share_of(self, version: Version) -> Version:
+        """Return the latest version of this history that another version includes."""
+        return next(each for each in version.ancestors() if each in self)
+
+    def at_least(self, candidates: Candidates) -> Version:
+        """Return how much of this history a copy certainly has."""
+        return min(map(self.share_of, candidates), key=lambda version: version.depth, default=ROOT)
+
+    def choose_best(self, candidates: Candidates) -> Version:
+        """Return the candidate that has most of this history. Nothing distinguishes it from the others."""
+        return candidates[0] if len(candidates) == 1 else max(candidates, key=lambda version: (self.share_of(version).depth, version in self))
+
+    def move_to(self, version: Version) -> None:
+        shared = self.share_of(version)
+        self._path[shared.depth + 1 :] = version.since(shared)

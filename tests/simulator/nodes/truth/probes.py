@@ -1,0 +1,103 @@
+"""The places in a node at which the oracle looks. They only read, and take no virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.messages import Kind, Message
+from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
+from pyredis_cluster.gossip.state.outbox import Outbox
+from pyredis_cluster.node.execution.client import Client
+from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
+from pyredis_cluster.node.execution.dispatch.replay import Replayer
+from pyredis_cluster.node.networking.reactor import Reactor
+from pyredis_cluster.node.storage.journal.journal import Journal
+from pyredis_cluster.node.storage.keyspace.database import Database
+
+from .copies import Copy, Report
+
+if TYPE_CHECKING:
+    from .truth import Truth
+
+Original = Callable[..., Any]
+
+
+class Probes:
+    """Wraps methods of the node's classes, for the rest of this process."""
+
+    def __init__(self, truth: Truth) -> None:
+        self._truth = truth
+        self._reports: dict[tuple[str, int, int], Report] = {}
+        for name in ("get_raw", "put", "remove", "mark_modified"):
+            self._wrap(Database, name, self._touch)
+        self._wrap(Dispatcher, "call", self._call)
+        self._wrap(Replayer, "apply", self._apply)
+        self._wrap(Journal, "append", self._observe_after)  # Expiry, eviction and purges are no commands.
+        self._wrap(Reactor, "_flush", self._observe_after)
+        self._wrap(ClusterCore, "tick", self._observe_before)
+        self._wrap(ClusterCore, "receive", self._receive)
+        self._wrap(Outbox, "_send", self._send)
+
+    def _wrap(self, owner: type, name: str, probe: Callable[..., Any]) -> None:
+        original, find_copy = getattr(owner, name), self._truth.find_running_copy
+
+        def method(*args: Any, **options: Any) -> Any:
+            if (copy := find_copy()) is None:
+                return original(*args, **options)
+            return probe(copy, partial(original, **options) if options else original, *args)
+
+        setattr(owner, name, method)
+
+    @staticmethod
+    def _touch(copy: Copy, original: Original, database: Database, key: bytes, *args: Any) -> Any:
+        if database.keyspace is copy.data.keyspace:  # A replica loads a snapshot into another one.
+            copy.reader.touched.add((database, key))
+        return original(database, key, *args)
+
+    def _observe_before(self, copy: Copy, original: Original, *args: Any) -> None:
+        self._truth.observe(copy)
+        original(*args)
+
+    def _observe_after(self, copy: Copy, original: Original, *args: Any) -> None:
+        original(*args)
+        self._truth.observe(copy)
+
+    def _run_atomically(self, copy: Copy, original: Original, *args: Any) -> Any:
+        self._truth.observe(copy)
+        copy.depth += 1
+        try:
+            return original(*args)
+        finally:
+            copy.depth -= 1
+
+    def _call(
+        self, copy: Copy, original: Original, dispatcher: Dispatcher, client: Client, command: Command, args: list[bytes]
+    ) -> Any:
+        if copy.depth:
+            return original(dispatcher, client, command, args)
+        reply: bytes = self._run_atomically(copy, original, dispatcher, client, command, args)
+        self._truth.on_command(copy, client, command, reply)
+        return reply
+
+    def _apply(self, copy: Copy, original: Original, *args: Any) -> None:
+        self._run_atomically(copy, original, *args)
+        self._truth.observe(copy)
+
+    def _send(self, copy: Copy, original: Original, outbox: Any, *args: Any) -> None:
+        original(outbox, *args)
+        if (message := outbox._sends[-1].message).copy is not None:
+            self._truth.observe_data(copy)
+            self._reports[message.sender, message.boot, message.sequence] = copy.report()
+        if message.kind == Kind.SYNC_PROPOSE and copy.shard:
+            copy.shard.proposals.append((copy, unpack_sync_set(message.body[0])))
+
+    def _receive(self, copy: Copy, original: Original, core: ClusterCore, message: Message, *args: Any) -> None:
+        self._observe_before(copy, original, core, message, *args)
+        report = self._reports.get((message.sender, message.boot, message.sequence))
+        sender = core.nodes.get(message.sender)
+        if report and sender and sender.copy is message.copy:  # The datagram was not dropped or overtaken.
+            copy.reports[report.copy.node] = report

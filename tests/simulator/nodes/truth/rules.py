@@ -1,0 +1,218 @@
+"""Who leads a shard, and which copies the documented rule could have chosen instead.
+
+Each `Claim` says that a new leader must have what some copy had, and quotes the documentation that promises it.
+Writes that no claim covers may vanish.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from pyredis_cluster.gossip.model.member import ClusterNode
+from pyredis_cluster.node.replication.leadership import LeaderState
+from pyredis_cluster.node.sentinel.core.instances import DataServer
+
+from ..timeline import Timeline
+from ..world import Node, World
+from .copies import Copy, Report, Shard
+from .history import ROOT, Candidates, Version
+
+PLANNED = "Planned failovers, rolling restarts and slot migrations lose no acknowledged write."
+SYNCHRONOUS = "an acknowledged write survives as long as one in-sync copy does."
+LATEST = "decides which copy of a shard survives: the one with the latest data."
+FINAL = "it publishes its final position, and no replica with less is elected while it is down."
+REQUIRED = "A copy may lead if it is *intact*, or if every *required* copy has reported and none has a higher position."
+NO_DEADLINE = "waits only about one node timeout for a replica that is down, unless its files are missing"
+HANDOVER = "`SENTINEL FAILOVER` while the primary is reachable and not marked down | None"
+IN_SYNC = "Only a replica that has been in sync with it since it started is promoted, or one with at least as much data."
+NO_SENTINEL_DEADLINE = "There is no deadline if the primary has persistence, but has come back empty"
+CONFIRMED = "until a Sentinel has [compared the copies](recovery.md#the-rule)."
+
+REPORT_WAIT_S = 0.06
+"""How long a replica must wait for the current positions of the other replicas."""
+DEADLINE_MAX_S = 5
+"""A restarted primary waits for a silent replica for one node timeout, up to this."""
+FORCE_S = 5
+"""How long a forced failover may take."""
+
+
+class Claim(NamedTuple):
+    copy: Copy
+    candidates: Candidates
+    reason: str
+
+    @property
+    def is_handover(self) -> bool:
+        """Whether the copy is a leader that has agreed to stop."""
+        return self.reason in (PLANNED, HANDOVER)
+
+
+class _Selection(NamedTuple):
+    """The copies that answered a Sentinel before it selected one."""
+
+    reports: list[Report]
+    is_forced: bool
+
+
+class Rules:
+    """The rules of standalone replication, in which only an operator chooses the primary."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._forced_s: dict[Node, float] = {}
+
+    @property
+    def _now_s(self) -> float:
+        return self._world.scheduler.now_s
+
+    def on_forced(self, node: Node) -> None:
+        """Allow that a replica takes over without "whatever that replica lacks"."""
+        self._forced_s[node] = self._now_s
+
+    def find_shard_id(self, copy: Copy) -> str:
+        return ""
+
+    def find_term(self, copy: Copy) -> tuple[int, ...] | None:
+        """Return what orders a primary among the leaders of its shard, or None if it does not claim to lead."""
+        return ()
+
+    def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
+        """Yield the claims on a copy that is about to take over with this version."""
+        old = shard.leader
+        if old is not None and old.node is not winner.node and old.process.is_alive:
+            yield Claim(old, [shard.history.head], PLANNED)
+
+
+def _is_intact(winner: Copy, version: Version, shard: Shard, reports: list[Report]) -> bool:
+    """Return whether a copy is, or has as much as, a replica that has followed the primary and not restarted since."""
+    followed = [shard.history.at_least(each.candidates) for each in reports if each.has_followed]
+    return winner.has_followed or any(map(version.includes, followed))
+
+
+class ClusterRules(Rules):
+    def find_shard_id(self, copy: Copy) -> str:
+        return copy.data.cluster.core.myself.record.shard_id
+
+    def find_term(self, copy: Copy) -> tuple[int, ...] | None:
+        epoch, core = copy.data.journal.epoch, copy.data.cluster.core
+        has_epoch = epoch.shard_id == core.myself.record.shard_id and epoch.end_offset is None
+        return epoch.numbers if has_epoch and core.myself.is_primary and not core.leadership.is_recovering else None
+
+    def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
+        if winner.data.state.is_synchronous and self._world.settings.is_sync:
+            yield from self._list_sync_claims(shard, winner)
+        elif self._now_s > self._forced_s.get(winner.node, -FORCE_S) + FORCE_S:
+            yield from self._list_async_claims(shard, winner, version)
+
+    @staticmethod
+    def _list_sync_claims(shard: Shard, winner: Copy) -> Iterator[Claim]:
+        """Require the members of the old leader's last set, unless a majority may since have accepted a smaller one."""
+        if (old := shard.leader) is None:
+            return
+        later = [each for proposer, each in shard.proposals if proposer is not winner and each.supersedes(shard.sync_set)]
+        for copy in shard.members.values():
+            is_member = all(each and each.lists(copy.data.cluster.my_id) for each in (shard.sync_set, *later))
+            if is_member or copy.node is old.node:
+                yield Claim(copy, copy.list_known(), SYNCHRONOUS)
+
+    def _list_async_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
+        core, old = winner.data.cluster.core, shard.leader
+        if old is None:
+            return
+        members = {copy: core.nodes.get(copy.data.cluster.my_id) for copy in shard.members.values()}
+        others = {copy: known for copy, known in members.items() if known is not None and copy is not winner}
+        reports = [winner.reports[copy.node] for copy in others if copy.node in winner.reports]
+        is_intact = _is_intact(winner, version, shard, reports)
+        for copy, known in others.items():
+            report = winner.reports.get(copy.node)
+            if copy is old and old.term is not None and not known.failed:
+                yield Claim(old, [shard.history.head], PLANNED)
+            if report and report.can_lead and not known.failed:
+                yield Claim(copy, report.candidates, LATEST)
+            if report and report.copy is old and report.is_stopping and old.is_persistent:
+                yield Claim(copy, copy.list_known(), FINAL)
+            if not is_intact and (reason := self._find_requirement(winner, version, copy, known, old)):
+                yield Claim(copy, copy.list_known(), reason)
+
+    def _find_requirement(self, winner: Copy, version: Version, copy: Copy, known: ClusterNode, old: Copy) -> str:
+        """Return why a winner that is not intact had to compare its copy with another, or "" if it did not."""
+        core = winner.data.cluster.core
+        if winner.has_been_replica:
+            return REQUIRED if copy.node is old.node else ""
+        if winner.is_persistent and winner.has_loaded_nothing:
+            return NO_DEADLINE
+        silent_s = min(self._now_s - winner.started_s, (core.now_ms - known.heard_at_ms) / 1000)
+        return REQUIRED if silent_s < min(DEADLINE_MAX_S, core.config.node_timeout_ms / 1000) else ""
+
+
+class SentinelRules(Rules):
+    """The leader is the primary of the highest config epoch. Any other primary's writes may be lost."""
+
+    def __init__(self, world: World, copies: dict[Node, Copy]) -> None:
+        super().__init__(world)
+        self._copies = copies
+        self._primaries = {0: world.data_nodes[0]}
+        """By config epoch."""
+        self._asked: dict[Node, list[Report]] = {}
+        """What each copy held when a Sentinel began to compare them."""
+        self._selections: dict[Copy, _Selection] = {}
+        world.timeline.watchers[self] = None
+
+    def on_change(self, timeline: Timeline) -> None:
+        """Follow the events in the log."""
+        sentinel = next((each for each in self._world.sentinels if each.machine is timeline.last_writer), None)
+        if sentinel is None or not sentinel.is_ready:
+            return
+        group, failover = sentinel.monitor.group, sentinel.monitor.failover
+        match timeline.lines[-1].split()[2:]:
+            case ["+elected-leader", *_]:
+                self._asked[sentinel] = [copy.report() for copy in self._copies.values()]
+            case ["+selected-slave", *_] if failover and failover.selected:
+                answering = [self._find_node(each) for each in group.nodes if each.is_fresh and not each.is_down]
+                reports = [
+                    each for each in self._asked[sentinel] if each.copy.node in answering and each.copy.process.is_alive
+                ]
+                selected = self._copies[self._find_node(failover.selected)]
+                self._selections[selected] = _Selection(reports, failover.is_forced)
+            case ["+switch-master", *_]:
+                primary = self._find_node(group.primary)
+                if (other := self._primaries.setdefault(group.config_epoch, primary)) is not primary:
+                    timeline.fail("two-leaders", f"{other} and {primary} have the config epoch {group.config_epoch}")
+
+    def _find_node(self, server: DataServer) -> Node:
+        return next(node for node in self._world.data_nodes if node.address.port == server.address.port)
+
+    def find_term(self, copy: Copy) -> tuple[int, ...] | None:
+        epoch = max((epoch for epoch, node in self._primaries.items() if node is copy.node), default=None)
+        is_confirmed = copy.data.replication.leadership.state in (LeaderState.NONE, LeaderState.LEADING)
+        is_latest = epoch == max(self._primaries) or copy.term == (epoch,)
+        return (epoch,) if epoch is not None and is_latest and is_confirmed else None
+
+    def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
+        if (old := shard.leader) is None:
+            return
+        if (selection := self._selections.pop(winner, None)) is None:
+            yield from self._list_restart_claims(shard, winner)
+            return
+        for report in selection.reports:
+            if report.copy is old and old.term is not None:
+                yield Claim(old, [shard.history.head], HANDOVER)
+            elif report.can_lead:
+                yield Claim(report.copy, report.candidates, LATEST)
+        if not selection.is_forced and not _is_intact(winner, version, shard, selection.reports):
+            yield Claim(old, self._copies[old.node].list_known(), IN_SYNC)
+
+    def _list_restart_claims(self, shard: Shard, winner: Copy) -> Iterator[Claim]:
+        """Yield the claims on a primary that has restarted and is not replaced."""
+        is_unchosen = winner.data.replication.leadership.state is not LeaderState.LEADING
+        for copy in shard.members.values():
+            if winner.is_persistent and winner.has_loaded_nothing:
+                yield Claim(copy, copy.list_known(), NO_SENTINEL_DEADLINE)
+            elif is_unchosen or (copy.started_s < winner.started_s and self._is_up_for_all(copy)):
+                yield Claim(copy, copy.list_known(), CONFIRMED)
+
+    def _is_up_for_all(self, copy: Copy) -> bool:
+        groups = [sentinel.monitor.group for sentinel in self._world.sentinels if sentinel.is_ready]
+        up = [[self._find_node(each) for each in group.nodes if not (each.is_down or each.is_refusing)] for group in groups]
+        return copy.is_loaded and all(copy.node in nodes for nodes in up)
