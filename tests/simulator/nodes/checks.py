@@ -11,8 +11,12 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
+from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
+from pyredis_cluster.node.storage.types.list.value import List
+from pyredis_cluster.node.storage.types.packed import kind_of
+from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 from pyredis_cluster.resharding.fix import fix_slots
 
 from .load import SEARCH
@@ -49,6 +53,18 @@ def fix_open_slots(world: World) -> None:
         fix_slots(topology, plan_repairs(topology), True, lambda _: None)
 
 
+def _is_blocked_in_vain(node: Node, client: Client) -> bool:
+    """Return whether a client waits for keys that this node cannot serve, or for elements that are already there."""
+    data, blocked = node.data, client.blocked
+    if blocked is None or blocked.kind != "keys" or not blocked.keys or not blocked.command.is_write:
+        return False
+    slot = blocked.database.slot_of(blocked.keys[0])
+    if data.state.is_replica or (data.config.cluster_enabled and not data.cluster.is_ours(slot)):
+        return True
+    values = (blocked.database.get_raw(key) for key in blocked.keys)
+    return blocked.value_type in (List, SortedSet) and blocked.value_type in map(kind_of, values)
+
+
 def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]:
     data, aof = node.data, node.data.append_only
     problems = {
@@ -60,6 +76,7 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
         "cannot save": data.persistence.rejects_writes,
         "is paused": data.blocking.pauses.active,
         "runs a script": data.scripting.running,
+        "keeps a client blocked in vain": any(_is_blocked_in_vain(node, client) for client in data.blocking.clients),
     }
     if data.config.cluster_enabled:
         core, sync_set = node.core, node.core.durability.set_of(node.core.myself)

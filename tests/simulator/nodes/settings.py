@@ -78,6 +78,7 @@ _SMALL_LIMITS = {
     "persistence.rdb.load.READ_BYTES": 500,
     "persistence.rdb.writer.CHUNK_BYTES": 500,
     "replication.full_sync.PIPE_READ_BYTES": 500,
+    "replication.leadership.DEADLINE_MS": 3 * TIMEOUT_MS,
     "replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100,
     "replication.replica_link.STREAM_OUTPUT_HIGH_BYTES": 100,
     "storage.journal.backlog.BLOCK_MIN_BYTES": 256,
@@ -121,7 +122,7 @@ class Settings:
     def choose(cls, rng: Random) -> Self:
         topologies: list[Topology] = ["cluster", "sentinel", "standalone"]
         modes: list[Persistence] = ["none", "rdb", "no", "everysec", "always"]
-        [topology] = rng.choices(topologies, [7, 1, 2])
+        [topology] = rng.choices(topologies, [6, 2.5, 1.5])
         shards, replicas = rng.choice(
             {
                 "cluster": [(1, 2), (2, 1), (2, 1), (2, 1), (2, 2), (3, 0), (3, 1)],

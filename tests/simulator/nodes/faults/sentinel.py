@@ -1,17 +1,22 @@
-"""Faults in the middle of a Sentinel's failover, which is too short for the others to hit often."""
+"""What goes wrong in a Sentinel group."""
 
 from __future__ import annotations
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 
-from ..settings import TIMEOUT_MS
+from ..settings import TIMEOUT_MS, Settings
+from ..world import Node
 from .injection import FAULTS, Injection, Steps, fault
 
 _STAGES = ("+vote-for-leader", "+elected-leader", "+selected-slave", "+promoted-slave", "+slave-reconf-sent")
 _INTERRUPTIONS = ("crash", "power-cut", "freeze", "partition", "full-disk", "sentinel-failover")
 
 
-@fault(6, applies=lambda settings: settings.topology == "sentinel")
+def _has_sentinels(settings: Settings) -> bool:
+    return settings.topology == "sentinel"
+
+
+@fault(6, applies=_has_sentinels)
 def interrupted_failover(run: Injection) -> Steps:
     """Cause a failover, and add a fault at one of its stages. That favors the Sentinel that has just logged it."""
     world, stopped = run.world, None
@@ -28,3 +33,58 @@ def interrupted_failover(run: Injection) -> Steps:
     finally:
         if stopped:
             stopped.start()
+
+
+@fault(2, applies=_has_sentinels)
+def freeze_sentinels(run: Injection) -> Steps:
+    """Freeze all Sentinels for several timeouts, perhaps just after they have reconnected to a restarted group."""
+    world, rng = run.world, run.rng
+    stopped = rng.sample(world.data_nodes, rng.choice([0, 1, len(world.data_nodes)]))
+    run.hit(*world.sentinels, *stopped)
+    primaries = world.list_primaries()
+    for node in stopped:
+        node.machine.cut_power()
+    for node in stopped:
+        if node in primaries:
+            node.start()
+    run.sleep_up_to(rng.choice([0, 0.5]))
+    frozen = [each.process for each in world.sentinels]
+    for process in frozen:
+        process.freeze()
+    run.sleep_up_to(6 * TIMEOUT_MS / 1000)
+    for node in stopped:
+        node.start()
+    yield
+    for process in frozen:
+        process.thaw()
+
+
+def _follow(replica: Node, upstream: Node) -> None:
+    replica.call("REPLICAOF", upstream.address.host, upstream.address.port)
+
+
+@fault(2, is_planned=True, applies=lambda settings: _has_sentinels(settings) and settings.replicas > 1)
+def chain_replicas(run: Injection) -> None:
+    """Let one replica follow another, until a Sentinel corrects that."""
+    upstream = run.choose(run.world.list_replicas())
+    _follow(
+        run.hit_one([each for each in run.world.list_replicas() if each is not upstream], f"to {upstream}"), upstream
+    )
+
+
+@fault(3, is_planned=True, applies=_has_sentinels)
+def stray_primary(run: Injection) -> Steps:
+    """Promote a replica by hand, perhaps with a replica of its own, and write to it. Then disturb the real primary."""
+    world, rng = run.world, run.rng
+    stray = run.hit_one(world.list_replicas())
+    others = [each for each in world.list_replicas() if each is not stray]
+    if others and rng.random() < 0.5:
+        _follow(rng.choice(others), stray)
+        run.sleep_up_to(0.1)
+    stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("INCR", "stray")
+    run.load.burst()
+    run.sleep_up_to(0.5)
+    name = rng.choice(["restart", "crash", "freeze"])
+    run.label += f": {name}"
+    yield from FAULTS[name].inject(run) or [None]

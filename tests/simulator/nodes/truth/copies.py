@@ -84,7 +84,7 @@ class Copy:
         saving: The version that the latest background save writes.
         reports: The latest one that it has received from each node.
         deposed_s: When another copy took over while this one was still serving.
-        may_lag: Whether it has a reason not to know of that.
+        has_handed_over: Whether it has agreed to that, and so must not acknowledge any more writes.
     """
 
     def __init__(self, node: Node, promise: Promise, now_s: float) -> None:
@@ -99,7 +99,9 @@ class Copy:
         self.content: Content | None = None
         self.candidates: Candidates = ()
         self.depth = 0
-        self.is_primary = self.has_been_replica = self.has_followed = self.has_loaded_nothing = self.may_lag = False
+        self.is_primary = self.has_been_replica = self.has_followed = self.has_loaded_nothing = self.has_handed_over = (
+            False
+        )
         self.shard: Shard | None = None
         self.term: tuple[int, ...] | None = None
         self.deposed_s = inf

@@ -132,7 +132,11 @@ class History:
 
     def choose_best(self, candidates: Candidates) -> Version:
         """Return the candidate that has most of this history. Nothing distinguishes it from the others."""
-        return candidates[0] if len(candidates) == 1 else max(candidates, key=lambda version: (self.share_of(version).depth, version in self))
+        return (
+            candidates[0]
+            if len(candidates) == 1
+            else max(candidates, key=lambda version: (self.share_of(version).depth, version in self))
+        )
 
     def move_to(self, version: Version) -> None:
         shared = self.share_of(version)

@@ -75,7 +75,13 @@ class Probes:
             copy.depth -= 1
 
     def _call(
-        self, copy: Copy, original: Original, dispatcher: Dispatcher, client: Client, command: Command, args: list[bytes]
+        self,
+        copy: Copy,
+        original: Original,
+        dispatcher: Dispatcher,
+        client: Client,
+        command: Command,
+        args: list[bytes],
     ) -> Any:
         if copy.depth:
             return original(dispatcher, client, command, args)

@@ -16,7 +16,7 @@ from pyredis_cluster.node.sentinel.core.instances import DataServer
 from ..timeline import Timeline
 from ..world import Node, World
 from .copies import Copy, Report, Shard
-from .history import ROOT, Candidates, Version
+from .history import Candidates, Version
 
 PLANNED = "Planned failovers, rolling restarts and slot migrations lose no acknowledged write."
 SYNCHRONOUS = "an acknowledged write survives as long as one in-sync copy does."
@@ -25,7 +25,9 @@ FINAL = "it publishes its final position, and no replica with less is elected wh
 REQUIRED = "A copy may lead if it is *intact*, or if every *required* copy has reported and none has a higher position."
 NO_DEADLINE = "waits only about one node timeout for a replica that is down, unless its files are missing"
 HANDOVER = "`SENTINEL FAILOVER` while the primary is reachable and not marked down | None"
-IN_SYNC = "Only a replica that has been in sync with it since it started is promoted, or one with at least as much data."
+IN_SYNC = (
+    "Only a replica that has been in sync with it since it started is promoted, or one with at least as much data."
+)
 NO_SENTINEL_DEADLINE = "There is no deadline if the primary has persistence, but has come back empty"
 CONFIRMED = "until a Sentinel has [compared the copies](recovery.md#the-rule)."
 
@@ -52,6 +54,7 @@ class _Selection(NamedTuple):
     """The copies that answered a Sentinel before it selected one."""
 
     reports: list[Report]
+    leaders: list[Copy]
     is_forced: bool
 
 
@@ -110,7 +113,9 @@ class ClusterRules(Rules):
         """Require the members of the old leader's last set, unless a majority may since have accepted a smaller one."""
         if (old := shard.leader) is None:
             return
-        later = [each for proposer, each in shard.proposals if proposer is not winner and each.supersedes(shard.sync_set)]
+        later = [
+            each for proposer, each in shard.proposals if proposer is not winner and each.supersedes(shard.sync_set)
+        ]
         for copy in shard.members.values():
             is_member = all(each and each.lists(copy.data.cluster.my_id) for each in (shard.sync_set, *later))
             if is_member or copy.node is old.node:
@@ -152,8 +157,10 @@ class SentinelRules(Rules):
     def __init__(self, world: World, copies: dict[Node, Copy]) -> None:
         super().__init__(world)
         self._copies = copies
-        self._primaries = {0: world.data_nodes[0]}
+        self._writers: dict[int, Node] = {}
         """By config epoch."""
+        self._has_operator_chosen = False
+        self._latest = 0, world.data_nodes[0].address.port
         self._asked: dict[Node, list[Report]] = {}
         """What each copy held when a Sentinel began to compare them."""
         self._selections: dict[Copy, _Selection] = {}
@@ -166,28 +173,32 @@ class SentinelRules(Rules):
             return
         group, failover = sentinel.monitor.group, sentinel.monitor.failover
         match timeline.lines[-1].split()[2:]:
-            case ["+elected-leader", *_]:
+            case ["+elected-leader", *_] if failover:
+                self._has_operator_chosen |= failover.is_manual
                 self._asked[sentinel] = [copy.report() for copy in self._copies.values()]
             case ["+selected-slave", *_] if failover and failover.selected:
                 answering = [self._find_node(each) for each in group.nodes if each.is_fresh and not each.is_down]
                 reports = [
                     each for each in self._asked[sentinel] if each.copy.node in answering and each.copy.process.is_alive
                 ]
+                leaders = [each.copy for each in reports if each.copy.term is not None]
                 selected = self._copies[self._find_node(failover.selected)]
-                self._selections[selected] = _Selection(reports, failover.is_forced)
-            case ["+switch-master", *_]:
-                primary = self._find_node(group.primary)
-                if (other := self._primaries.setdefault(group.config_epoch, primary)) is not primary:
-                    timeline.fail("two-leaders", f"{other} and {primary} have the config epoch {group.config_epoch}")
+                self._selections[selected] = _Selection(reports, leaders, failover.is_forced)
 
     def _find_node(self, server: DataServer) -> Node:
         return next(node for node in self._world.data_nodes if node.address.port == server.address.port)
 
     def find_term(self, copy: Copy) -> tuple[int, ...] | None:
-        epoch = max((epoch for epoch, node in self._primaries.items() if node is copy.node), default=None)
+        groups = [each.monitor.group for each in self._world.sentinels if each.server and each.is_ready]
+        self._latest = max(((each.config_epoch, each.primary.address.port) for each in groups), default=self._latest)
+        epoch, port = self._latest
         is_confirmed = copy.data.replication.leadership.state in (LeaderState.NONE, LeaderState.LEADING)
-        is_latest = epoch == max(self._primaries) or copy.term == (epoch,)
-        return (epoch,) if epoch is not None and is_latest and is_confirmed else None
+        if port != copy.node.address.port or not is_confirmed:
+            return None
+        # SENTINEL FAILOVER "needs no majority".
+        if (writer := self._writers.setdefault(epoch, copy.node)) is not copy.node and not self._has_operator_chosen:
+            self._world.timeline.fail("two-leaders", f"{writer} and {copy} have the config epoch {epoch}")
+        return self._latest
 
     def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         if (old := shard.leader) is None:
@@ -196,7 +207,7 @@ class SentinelRules(Rules):
             yield from self._list_restart_claims(shard, winner)
             return
         for report in selection.reports:
-            if report.copy is old and old.term is not None:
+            if report.copy is old and old in selection.leaders:
                 yield Claim(old, [shard.history.head], HANDOVER)
             elif report.can_lead:
                 yield Claim(report.copy, report.candidates, LATEST)
@@ -214,5 +225,8 @@ class SentinelRules(Rules):
 
     def _is_up_for_all(self, copy: Copy) -> bool:
         groups = [sentinel.monitor.group for sentinel in self._world.sentinels if sentinel.is_ready]
-        up = [[self._find_node(each) for each in group.nodes if not (each.is_down or each.is_refusing)] for group in groups]
+        up = [
+            [self._find_node(each) for each in group.nodes if not (each.is_down or each.is_refusing)]
+            for group in groups
+        ]
         return copy.is_loaded and all(copy.node in nodes for nodes in up)

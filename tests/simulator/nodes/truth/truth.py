@@ -49,7 +49,11 @@ class Truth:
         """The latest time that any node's clock has shown."""
         is_cluster = world.settings.is_cluster
         self.rules = (
-            SentinelRules(world, self._copies) if world.sentinels else ClusterRules(world) if is_cluster else Rules(world)
+            SentinelRules(world, self._copies)
+            if world.sentinels
+            else ClusterRules(world)
+            if is_cluster
+            else Rules(world)
         )
         world.on_exit.append(self._on_exit)
         world.timeline.watchers[self] = None
@@ -169,7 +173,7 @@ class Truth:
         shard, data = self._find_shard(copy), copy.data
         copy.has_lacked_memory |= copy.node.machine.used_memory_bytes > MEMORY_BYTES
         if not copy.is_primary:
-            copy.has_been_replica = True
+            copy.has_been_replica, copy.has_handed_over = True, False
             copy.has_followed |= data.replication.link_up
         term = self.rules.find_term(copy) if copy.is_primary else None
         if term != copy.term:
@@ -177,7 +181,7 @@ class Truth:
             if term is not None and (term >= shard.term or not self._has_leader(shard)):
                 self._take_over(shard, copy)
             elif term is not None:
-                copy.deposed_s, copy.may_lag = self._scheduler.now_s, True
+                copy.deposed_s = self._scheduler.now_s
         if shard.leader is copy and term is not None and data.config.cluster_enabled:
             shard.sync_set = data.cluster.core.leadership.chosen or shard.sync_set
             self._observe_slots(shard, copy)
@@ -204,12 +208,12 @@ class Truth:
                 lost = describe_changes(compare(required.content, version.content))
                 text = f"{copy} takes over with {version}, although {claim.copy} had {required}"
                 self._fail("lost-write", f'{text}\n{lost}\nThe documentation says: "{claim.reason}"')
-        if old is not None and old is not copy and self._has_leader(shard):
+        if old is not None and old is not copy:
             old.deposed_s = self._scheduler.now_s
-            old.may_lag = not any(claim.copy is old and claim.is_handover for claim in claims)
+            old.has_handed_over = any(claim.copy is old and claim.is_handover for claim in claims)
         if version is not history.head:
             self._rewind(shard, copy, version)
-        shard.leader, copy.deposed_s = copy, inf
+        shard.leader, copy.deposed_s, copy.has_handed_over = copy, inf, False
         if copy.content is not None and copy.content != version.content:
             self._extend(copy, copy.content, None)
 
@@ -255,10 +259,11 @@ class Truth:
         """Check a reply of a primary that is not the leader."""
         settings, is_lost = self._world.settings, reply.version not in shard.history
         is_overdue = settings.is_cluster and reply.time_s > copy.deposed_s + TIMEOUT_MS / 1000
+        has_no_epoch = settings.is_cluster and copy.term is None and copy.is_primary
         text = f"{copy} has acknowledged {reply.version} at {reply.time_s:.4f}, but {shard.leader} leads"
         if is_overdue and copy.term is not None and not self._has_leader(shard) and not settings.is_sync:
             self._take_over(shard, copy)  # Its successor has died before it was announced.
-        elif is_lost and (settings.is_sync or is_overdue or not (copy.may_lag or self._world.sentinels)):
+        elif is_lost and (settings.is_sync or is_overdue or copy.has_handed_over or has_no_epoch):
             self._fail("lost-write", f'{text}\nThe documentation says: "{PLANNED}"')
         elif not settings.is_sync:
             kept = shard.history.share_of(reply.version)
@@ -271,7 +276,9 @@ class Truth:
             return
         for copy in shard.members.values():
             if copy.is_in_set(chosen) and not copy.may_include(version):
-                self._fail("unreplicated-reply", f"{leader} has acknowledged {version}, but {copy} has {copy.candidates}")
+                self._fail(
+                    "unreplicated-reply", f"{leader} has acknowledged {version}, but {copy} has {copy.candidates}"
+                )
 
     # Slots
 

@@ -1,0 +1,97 @@
+"""Faults that force a choice among copies. The others are mostly over before an election ends."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from pyredis_cluster.chaos.workloads import tag_slot
+from pyredis_cluster.errors import OperatorError
+
+from ..settings import TIMEOUT_MS, Settings
+from ..world import Node, World
+from .injection import Injection, Steps, fault
+
+
+def _has_failovers(settings: Settings) -> bool:
+    return settings.topology != "standalone" and settings.replicas > 0
+
+
+@contextmanager
+def _cut_off(world: World, node: Node, others: list[Node]) -> Iterator[None]:
+    paths = [path for other in others for path in [(node.machine, other.machine), (other.machine, node.machine)]]
+    world.network.cuts.update(paths)
+    try:
+        yield
+    finally:
+        world.network.cuts.subtract(paths)
+
+
+def _take_down(run: Injection, node: Node, stack: ExitStack) -> None:
+    """Make a node useless in one of four ways, until the stack is closed."""
+    way = run.rng.choice(["crash", "power cut", "freeze", "partition"])
+    run.hit(node, detail=way)
+    stack.callback(node.start)
+    if way == "crash":
+        node.process.terminate(signal.SIGKILL)
+    elif way == "power cut":
+        node.machine.cut_power()
+    elif way == "freeze":
+        node.process.freeze()
+        stack.callback(node.process.thaw)
+    else:
+        stack.enter_context(_cut_off(run.world, node, [each for each in run.world.nodes if each is not node]))
+
+
+@fault(4, applies=_has_failovers)
+def failover_with_lag(run: Injection) -> Steps:
+    """Let one replica fall behind, and then lose the primary until it has been replaced."""
+    world = run.world
+    lagging = run.hit_one(world.list_replicas())
+    [primary] = [shard[0] for shard in world.list_shards() if lagging in shard][:1] or [run.choose(world.data_nodes)]
+    with ExitStack() as stack:
+        stack.enter_context(_cut_off(world, lagging, [primary]))
+        run.load.burst()
+        run.sleep_up_to(0.4 * TIMEOUT_MS / 1000)
+        _take_down(run, run.choose([primary]), stack)
+        world.timeline.wait_for_line("+switch-master" if world.sentinels else "election won", 3 * TIMEOUT_MS / 1000)
+        yield
+
+
+def _can_lose(world: World, node: Node) -> bool:
+    """Return whether the documentation promises that a settled deployment keeps all its slots without this node."""
+    settings = world.settings
+    if node in world.sentinels:
+        return True
+    [shard] = (each for each in world.list_shards() if node in each)
+    is_replaceable = node is not shard[0] or len(shard) > 1
+    if not settings.is_cluster:
+        return is_replaceable
+    has_enough_copies = len(shard) - 2 >= node.data.config.min_sync_replicas * settings.is_sync
+    return is_replaceable and has_enough_copies and len(world.data_nodes) > 2
+
+
+@fault(3, runs_alone=True, applies=_has_failovers)
+def outage(run: Injection) -> Steps:
+    """Lose one node until the others accept writes to every slot. This is TigerBeetle's liveness mode."""
+    world = run.world
+    victim = run.choose([node for node in world.nodes if node not in world.relays and _can_lose(world, node)])
+
+    def accepts_write(node: Node, tag: str) -> bool:
+        if world.settings.is_cluster and not node.data.cluster.owns_all([tag_slot(tag)]):
+            return False
+        try:
+            return bool(node.call("INCR", f"outage:{{{tag}}}"))
+        except OperatorError:
+            return False
+
+    def find_unserved() -> str | None:
+        primaries = [node for node in world.list_primaries() if node is not victim]
+        unserved = (tag for tag in run.load.tags if not any(accepts_write(node, tag) for node in primaries))
+        return next((f"without {victim}, no node serves slot {tag_slot(tag)}" for tag in unserved), None)
+
+    with ExitStack() as stack:
+        _take_down(run, victim, stack)
+        world.wait_until("unavailable", find_unserved, 0.1)
+        yield
