@@ -221,7 +221,9 @@ class _Tunnel:
             pass
         except OSError as error:
             self._connection.close(f"write error: {error.strerror}")
-        if self._node is None and not self._to_client:
+        # The node is read only while nothing is left to send. So if something is left, either the node has aborted the
+        # connection, perhaps because the client never reads, or the client has half-closed it and awaits its replies.
+        if self._node is None and not (self._to_client and self._has_client_eof):
             self._connection.close("closed by the node")
         self._watch()
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 from unittest.mock import Mock
 
@@ -18,10 +20,11 @@ from pyredis_cluster.node.networking import low_priority
 from pyredis_cluster.node.server.base import LOGIN_GRACE_MS
 
 from tests.bench.inprocess import InProcessNode, in_process_node
-from tests.support.processes import Certificates, Processes, free_port, wait_until
+from tests.support.processes import Certificates, Processes, ServerHandle, free_port, wait_until
 
 BUDGET_BYTES = 1 << 20
 FLOOD_BYTES = 8 << 20
+UNREAD_BYTES = 48 << 20
 PARSED_COMMAND_BYTES = 120
 
 FLOODS = {
@@ -200,22 +203,59 @@ def test_every_port_closes_a_stranger_that_never_reads(processes: Processes, cer
     directives = certificates.directives(tls_auth_clients="no")
     node = processes.node(cluster_enabled="yes", cluster_secret="s" * 32, gateway_port=str(gateway_port))
     sentinel = processes.sentinel("")
-    for server in (processes.node(**directives), node, sentinel):
-        server.call("ACL", "SETUSER", "default", ">right")
-    processes.node(gateway_port=str(relay_port), gateway_nodes=f"127.0.0.1:{node.port}", masterauth="right")
+    tls_node, tls_port = processes.node(**directives), int(directives["tls_port"])
     tls = ssl.create_default_context(cafile=directives["tls_ca_cert_file"])
-    for port in (node.port, gateway_port, relay_port, sentinel.port, int(directives["tls_port"])):
-        sock = socket.create_connection(("127.0.0.1", port), timeout=60)
-        if port == int(directives["tls_port"]):
-            sock = tls.wrap_socket(sock, server_hostname="127.0.0.1")
-        with sock:
-            assert not _can_send(sock, b"HELLO 3\r\n" * 100, times=100_000), port
+    with node.connect() as link, sentinel.connect() as sentinel_link, tls_node.connect() as tls_link:
+        for each in (link, sentinel_link, tls_link):
+            each.call("ACL", "SETUSER", "default", ">right", timeout_ms=60_000)
+        processes.node(gateway_port=str(relay_port), gateway_nodes=f"127.0.0.1:{node.port}", masterauth="right")
+        for port in (node.port, gateway_port, relay_port, sentinel.port, tls_port):
+            sock = socket.create_connection(("127.0.0.1", port), timeout=60)
+            if port == tls_port:
+                sock = tls.wrap_socket(sock, server_hostname="127.0.0.1")
+            with sock:
+                if not _is_reset(sock, b"HELLO 3\r\n" * 500_000):  # The kernel's buffers cannot take all the replies.
+                    wait_until(partial(_is_reset, sock), f"port {port} closes the connection")
+        for each, ports in ((link, 3), (sentinel_link, 1), (tls_link, 1)):  # No larger limit has closed them.
+            stats = each.call("INFO", "stats", timeout_ms=60_000)
+            assert b"client_output_buffer_limit_disconnections:%d\r" % ports in stats
 
 
-def _can_send(sock: socket.socket, data: bytes, times: int) -> bool:
+@pytest.fixture
+def stalled_relay(processes: Processes) -> Iterator[tuple[ServerHandle, socket.socket]]:
+    """A node, and a relay's client whose unread reply has filled all buffers between them."""
+    node, port = processes.node(cluster_enabled="yes", cluster_secret="s" * 32), free_port()
+    node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "the node serves")
+    processes.node(gateway_port=str(port), gateway_nodes=f"127.0.0.1:{node.port}")
+    sent_bytes = [0]
+
+    def has_stalled() -> bool:
+        sent_bytes.append(max(map(int, re.findall(rb"tot-net-out=(\d+)", node.call("CLIENT", "LIST")))))
+        return sent_bytes[-1] > BUDGET_BYTES and len({*sent_bytes[-10:]}) == 1
+
+    with socket.create_connection(("127.0.0.1", port), timeout=60) as sock:
+        sock.sendall(b"SETRANGE k %d x\r\nGET k\r\n" % UNREAD_BYTES)
+        wait_until(has_stalled, "the node stops sending")
+        yield node, sock
+
+
+def test_relay_closes_a_client_that_its_node_has_closed(stalled_relay: tuple[ServerHandle, socket.socket]) -> None:
+    node, sock = stalled_relay
+    node.call("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
+    wait_until(partial(_is_reset, sock), "the relay closes the connection")
+
+
+def test_relay_delivers_all_replies_after_a_half_close(stalled_relay: tuple[ServerHandle, socket.socket]) -> None:
+    _, sock = stalled_relay
+    sock.shutdown(socket.SHUT_WR)
+    assert sum(map(len, iter(partial(sock.recv, 4096), b""))) > UNREAD_BYTES
+
+
+def _is_reset(sock: socket.socket, data: bytes = b"\n") -> bool:
+    """Find out by sending, because a client that does not read never gets to the end of its input."""
     try:
-        for _ in range(times):
-            sock.sendall(data)
+        sock.sendall(data)
     except (ConnectionError, ssl.SSLError):
-        return False
-    return True
+        return True
+    return False
