@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize fuzz docs
-.PHONY: redis-8 valkey-9 seaweedfs kubernetes lock bench pictures alerts profile soak simulate simulate-coverage simulate-cores measure release pythons clean
+.PHONY: redis-8 valkey-9 seaweedfs kubernetes lock bench pictures alerts profile soak simulate simulate-coverage mutants simulate-cores measure release pythons clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -114,6 +114,9 @@ simulate-coverage: $(BIN)/.test ## List the lines that `simulate` does not reach
 	$(BIN)/python -m coverage run $(SIMULATE_NODES)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
+
+mutants: $(BIN)/.test ## Count the random edits of the product that `simulate` notices [MUTANTS=0-99, JOBS=, ARGS=]
+	$(BIN)/python -m tests.simulator.nodes.mutants $(or $(MUTANTS),0-99) --jobs $(or $(JOBS),2) $(ARGS)
 
 simulate-cores: build/compiled/.built ## Simulate the cluster cores of one cluster [ARGS="--nodes 50 --seed 7 --faults all"]
 	$(RUN_SIMULATOR) $(ARGS)

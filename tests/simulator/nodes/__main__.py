@@ -1,13 +1,11 @@
 """Start the command line in an interpreter whose hashes are repeatable, and whose I/O is not in C."""
 
-import os
 import sys
 
-from . import ENVIRONMENT
+from . import ensure_environment
 
-if not ENVIRONMENT.items() <= os.environ.items():
-    os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], os.environ | ENVIRONMENT)
+ensure_environment()
 
-from .cli import main
+from .cli import main  # noqa: E402
 
 sys.exit(main())

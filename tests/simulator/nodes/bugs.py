@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import inspect
-import textwrap
 from collections.abc import Callable
-from pkgutil import resolve_name
-from types import CodeType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from .edits import Patch, apply_patch, load_source
 from .settings import Settings
 
 
 class Bug(NamedTuple):
-    """An edit to one function of node/.
+    """An edit to one function.
 
     Attributes:
+        function: Its module, a colon and its qualified name. The module is in node/, unless it starts with `gossip.`.
         applies: Selects the seeds whose configuration runs that code.
         faults: The kinds that the search makes frequent. Their times, victims and order stay random.
     """
@@ -26,18 +24,20 @@ class Bug(NamedTuple):
     applies: Callable[[Settings], object]
     faults: str = ""
 
-    def compile(self) -> tuple[Any, CodeType]:
-        """Return the function and its edited code, or raise LookupError if the edit no longer fits."""
-        function = resolve_name(f"pyredis_cluster.node.{self.function}")
-        source = inspect.getsource(function)
-        if source.count(self.old) != 1:
+    def compile(self) -> Patch:
+        """Return the edited code, or raise LookupError if the edit no longer fits."""
+        module, _, name = self.function.partition(":")
+        source = load_source(module if module.startswith("gossip.") else f"node.{module}")
+        lines = source.text.splitlines(keepends=True)
+        spans = [slice(node.lineno - 1, node.end_lineno) for each, node in source.functions if each == name]
+        found = [span for span in spans for _ in range("".join(lines[span]).count(self.old))]
+        if len(found) != 1:
             raise LookupError(f"{self.function} must contain {self.old!r} exactly once")
-        module = compile(textwrap.dedent(source.replace(self.old, self.new)), self.function, "exec")
-        return function, next(each for each in module.co_consts if getattr(each, "co_name", "") == function.__name__)
+        lines[found[0]] = ["".join(lines[found[0]]).replace(self.old, self.new)]
+        return source.compile("".join(lines))
 
     def insert(self) -> None:
-        function, code = self.compile()
-        function.__code__ = code
+        apply_patch(self.compile())
 
 
 def _syncs_alone(settings: Settings) -> bool:

@@ -7,7 +7,7 @@ import gc
 import multiprocessing
 import pkgutil
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
 from itertools import islice
 from multiprocessing.connection import Connection, wait
@@ -22,6 +22,8 @@ from .run import Result, Run
 TIMEOUT_S = 300
 """A run that takes this much real time is in a loop without any call to its host."""
 
+Execute = Callable[[Plan], Result]
+
 _FORK = multiprocessing.get_context("fork")
 
 
@@ -35,20 +37,24 @@ def prepare() -> None:
     gc.disable()  # It would finalize the tasks of dead nodes at an unpredictable time, on another node's host.
 
 
-def _run_in_child(plan: Plan, results: Connection) -> None:
+def _execute(plan: Plan) -> Result:
+    return Run(plan).execute()
+
+
+def _run_in_child(plan: Plan, execute: Execute, results: Connection) -> None:
     faulthandler.dump_traceback_later(TIMEOUT_S, exit=True)
-    results.send(Run(plan).execute())
+    results.send(execute(plan))
 
 
-def run_all(plans: Iterable[Plan], jobs: int) -> Iterator[tuple[Plan, Result]]:
-    """Yield the results as they become ready."""
+def run_all(plans: Iterable[Plan], jobs: int, execute: Execute = _execute) -> Iterator[tuple[Plan, Result]]:
+    """Yield the results as they become ready. `execute` is called in the forked process."""
     running: dict[Any, tuple[Plan, multiprocessing.process.BaseProcess]] = {}
     waiting = iter(plans)
     while True:
         for plan in islice(waiting, jobs - len(running)):
             reader, writer = _FORK.Pipe(duplex=False)
             with writer:
-                running[reader] = plan, _FORK.Process(target=_run_in_child, args=(plan, writer), daemon=True)
+                running[reader] = plan, _FORK.Process(target=_run_in_child, args=(plan, execute, writer), daemon=True)
                 running[reader][1].start()
         if not running:
             return
@@ -63,6 +69,6 @@ def run_all(plans: Iterable[Plan], jobs: int) -> Iterator[tuple[Plan, Result]]:
         yield plan, result
 
 
-def run_one(plan: Plan) -> Result:
-    [(_, result)] = run_all([plan], jobs=1)
+def run_one(plan: Plan, execute: Execute = _execute) -> Result:
+    [(_, result)] = run_all([plan], jobs=1, execute=execute)
     return result
