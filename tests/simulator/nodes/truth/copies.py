@@ -19,7 +19,7 @@ from .history import ROOT, Candidates, History, Version
 
 @dataclass
 class Promise:
-    """The versions that a node must at least load, by the table "Persistence" of consistency.md."""
+    """The versions that a node must at least load."""
 
     after_crash: Version = ROOT
     after_power_cut: Version = ROOT
@@ -45,7 +45,7 @@ class Reply(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a copy really held when it described itself to another node."""
+    """What a copy really held when it described itself to another process."""
 
     copy: Copy
     candidates: Candidates
@@ -54,12 +54,16 @@ class Report(NamedTuple):
     is_stopping: bool
 
 
+Term = tuple[int, ...]
+"""Orders the leaders of a shard."""
+
+
 @dataclass(eq=False)
 class Shard:
     """A history, and the copy that extends it.
 
     Attributes:
-        term: Orders the leaders. It is the highest one so far.
+        term: The highest one so far.
         members: The latest process of each node that was last seen in this shard.
         sync_set: The last one that a leader has known to be chosen.
         proposals: The sets that have been sent to the voters, each with its proposer.
@@ -67,45 +71,48 @@ class Shard:
 
     history: History = field(default_factory=History)
     leader: Copy | None = None
-    term: tuple[int, ...] = ()
+    term: Term = ()
     members: dict[Node, Copy] = field(default_factory=dict)
     sync_set: SyncSet | None = None
     proposals: list[tuple[Copy, SyncSet]] = field(default_factory=list)
 
+    @property
+    def has_leader(self) -> bool:
+        leader = self.leader
+        return leader is not None and leader.process.is_alive and leader.term is not None and leader.shard is self
+
 
 class Copy:
-    """The data of one process, from its start until the node's next one.
+    """The data of one process, from the end of its load.
 
     Attributes:
-        candidates: Empty until the data has been loaded.
         depth: The number of commands in progress. Only the content between two commands is a version.
-        term: Under which it serves as a primary, or None.
+        term: Under which it takes itself for the leader, or None.
         has_followed: Whether it has been in sync with a primary of its shard.
-        saving: The version that the latest background save writes.
         reports: The latest one that it has received from each node.
+        last_writes: The version that each client's last write has made.
         deposed_s: When another copy took over while this one was still serving.
         has_handed_over: Whether it has agreed to that, and so must not acknowledge any more writes.
     """
 
-    def __init__(self, node: Node, promise: Promise, now_s: float) -> None:
+    def __init__(self, node: Node, promise: Promise, shard: Shard, now_s: float) -> None:
         self.node = node
         self.process = node.process
         self.data = node.data
         self.promise = promise
+        self.shard = shard
         self.started_s = now_s
-        self.has_lacked_memory = False
-        self.saving = ROOT
         self.reader = Reader(self.data.keyspace.databases)
-        self.content: Content | None = None
-        self.candidates: Candidates = ()
+        self.content: Content = self.reader.read()
+        self.candidates: Candidates = [ROOT]
+        self.has_loaded_nothing = not self.content and not self.data.journal.offset
         self.depth = 0
-        self.is_primary = self.has_been_replica = self.has_followed = self.has_loaded_nothing = self.has_handed_over = (
-            False
-        )
-        self.shard: Shard | None = None
-        self.term: tuple[int, ...] | None = None
+        self.is_primary = not self.data.state.is_replica
+        self.has_been_replica = self.has_followed = self.has_lacked_memory = self.has_handed_over = False
+        self.term: Term | None = None
         self.deposed_s = inf
         self.reports: dict[Node, Report] = {}
+        self.last_writes: dict[Client, Version] = {}
         self._replies: dict[Client, deque[Reply]] = {}
 
     def __repr__(self) -> str:
@@ -113,30 +120,43 @@ class Copy:
 
     @property
     def is_loaded(self) -> bool:
-        return self.process.is_alive and self.node.is_ready and not self.data.state.is_loading
+        return self.process.is_alive and not self.data.state.is_loading
 
     @property
     def is_persistent(self) -> bool:
         return bool(self.data.config.appendonly or self.data.config.save)
-
-    def list_known(self) -> Candidates:
-        """Return the versions that it has, or that the node will load."""
-        if self.process.is_alive and self.candidates:
-            return self.candidates
-        return [self.promise.after_crash]
 
     @property
     def lowest(self) -> Version:
         """The latest version that it certainly includes."""
         return reduce(Version.meet, self.candidates)
 
-    def is_in_set(self, sync_set: SyncSet) -> bool:
-        """Return whether this very process is an in-sync member."""
-        core = self.data.cluster.core
-        return (core.myself.id, core.durability.incarnation) in sync_set.members
-
     def may_include(self, version: Version) -> bool:
         return any(each.includes(version) for each in reversed(self.candidates))
+
+    def list_known(self) -> Candidates:
+        """Return the versions that it has, or else what the node will at least load."""
+        if self.process.is_alive:
+            return self.candidates
+        has_lost_power = self.node.machine.power_cut_s >= self.started_s
+        return [self.promise.after_power_cut if has_lost_power else self.promise.after_crash]
+
+    def settle(self) -> Version:
+        """Return the version of a primary, after choosing one if it has inherited an ambiguous content."""
+        self.candidates = [self.shard.history.choose_best(self.candidates)]
+        return self.candidates[0]
+
+    def answers_for(self, slot: int) -> bool:
+        """Return whether a primary's keys in a slot are more than leftovers or an unfinished import."""
+        if not self.data.config.cluster_enabled:
+            return True
+        core = self.data.cluster.core
+        return bool(core.myself.owned >> slot & 1) or slot in core.slot_map.importing
+
+    def is_in_sync_by(self, sync_set: SyncSet) -> bool:
+        """Return whether the set lists this very process."""
+        core = self.data.cluster.core
+        return (core.myself.id, core.durability.incarnation) in sync_set.members
 
     def report(self) -> Report:
         data, state = self.data, self.data.state

@@ -72,9 +72,14 @@ def _may_expire_to(before: Content, after: Content, now_ms: int) -> bool:
 
 
 class Versions:
-    """All versions, by their content."""
+    """All versions, by their content.
+
+    Attributes:
+        now_ms: The latest Unix time that any node's clock has shown. Whatever was due by then may have expired.
+    """
 
     def __init__(self) -> None:
+        self.now_ms = 0
         self._all = [ROOT]
         self._by_content = {ROOT.content: [ROOT]}
 
@@ -84,7 +89,7 @@ class Versions:
         self._by_content.setdefault(content, []).append(version)
         return version
 
-    def find(self, content: Content, now_ms: int) -> Candidates:
+    def find(self, content: Content) -> Candidates:
         """Return the versions with this content, in a list that grows if the content recurs.
 
         Failing that, return those that it has just left. A replica can stop in the middle of two kinds of change: a
@@ -92,7 +97,7 @@ class Versions:
         """
         if found := self._by_content.get(content):
             return found
-        return [version for version in self._all if _may_expire_to(version.content, content, now_ms)] or [
+        return [version for version in self._all if _may_expire_to(version.content, content, self.now_ms)] or [
             version.parent
             for version in self._all
             if version.is_move and version.parent

@@ -1,4 +1,4 @@
-"""The ground truth of each key, whichever shard has it. Equal copies are not enough: a migration can damage them all."""
+"""The ground truth of each key, in whichever shard. Equal copies are not enough: a migration can damage them all."""
 
 from __future__ import annotations
 
@@ -6,54 +6,98 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from .contents import Entry, Key, may_expire_to
-from .copies import Shard
-from .history import Version
+from pyredis_cluster.node.execution.command import Command
+
+from ..timeline import Timeline
+from .contents import Changes, Entry, Key, may_expire_to
+from .copies import Copy, Shard
+from .history import Version, Versions
 
 
 class _Write(NamedTuple):
     """An entry that a key has had. Once `version` is acknowledged, the earlier entries must not return."""
 
     entry: Entry | None
-    shard: Shard | None
+    shard: Shard | None = None
     version: Version | None = None
 
 
 class Keys:
-    def __init__(self) -> None:
+    """Checks that only clients, expiry and eviction change a key, and that it survives its moves."""
+
+    def __init__(self, timeline: Timeline, versions: Versions) -> None:
+        self._fail = timeline.fail
+        self._versions = versions
         self._slots = defaultdict[int, dict[Key, list[_Write]]](dict)
+        self._owners: dict[int, tuple[Shard, int]] = {}
+        """For each slot with keys, the shard with the highest claim, and its config epoch."""
 
-    @property
-    def slots(self) -> list[int]:
-        """Those that have ever had a key."""
-        return [*self._slots]
+    def on_version(self, copy: Copy, version: Version, command: Command | None) -> None:
+        """Record the change that a primary has made, for a client's `command` or by itself."""
+        for key, (old, new) in version.changes.items():
+            if not copy.answers_for(key.slot):
+                version.is_move = True
+            elif command is None:
+                self._check_expired(copy, key, old, new)
+                self._add(key, _Write(new, copy.shard))
+            elif command.name == "migrate" and old is not None:
+                version.is_move = True
+                self._check_arrived(copy, old)
+            else:
+                version.is_move |= command.name == "restore-asking"
+                self._add(key, _Write(new, copy.shard, version if version in copy.shard.history else None))
 
-    @property
-    def slot_count(self) -> int:
-        return len(self._slots)
+    def on_rewind(self, shard: Shard, changes: Changes) -> None:
+        """Allow the entries that a shard has gone back to, unless those are leftovers of a slot that has moved."""
+        for key, (_, entry) in changes.items():
+            owner, _ = self._owners.get(key.slot, (shard, 0))
+            if shard in (owner, self._list_writes(key)[-1].shard):
+                self._add(key, _Write(entry, shard))
 
-    def write(self, key: Key, entry: Entry | None, shard: Shard, version: Version | None) -> None:
-        """Record a change. Without a version, it stays one possibility until a later write is acknowledged."""
-        self._slots[key.slot].setdefault(key, [_Write(None, None)]).append(_Write(entry, shard, version))
+    def _add(self, key: Key, write: _Write) -> None:
+        self._slots[key.slot].setdefault(key, [_Write(None)]).append(write)
 
-    def was_last_written_in(self, key: Key, shard: Shard) -> bool:
-        writes = self._slots[key.slot].get(key)
-        return writes is not None and writes[-1].shard is shard
+    def _list_writes(self, key: Key) -> list[_Write]:
+        return self._slots[key.slot].get(key, [_Write(None)])
 
-    def list_allowed(self, key: Key) -> Iterator[Entry | None]:
+    def _list_allowed(self, key: Key) -> Iterator[Entry | None]:
         """Yield the entries of the last acknowledged write and of all later ones, the latest first."""
-        for write in reversed(self._slots[key.slot].get(key, [_Write(None, None)])):
+        for write in reversed(self._list_writes(key)):
             yield write.entry
             if write.version is not None and write.version.is_acknowledged:
                 return
 
-    def check(self, slot: int, shard: Shard, now_ms: int) -> str | None:
-        """Compare the shard that owns a slot with the truth. From now on, only what it holds is true."""
-        found = {entry.key: entry for entry in shard.history.head.content if entry.key.slot == slot}
-        writes = self._slots[slot]
-        for key in sorted(writes | found):
-            entry, allowed = found.get(key), [*self.list_allowed(key)]
-            if entry not in allowed and not any(may_expire_to(each, entry, now_ms) for each in allowed):
-                return f"{key} is {entry} on {shard.leader}, not {allowed[0]}"
-        self._slots[slot] = {key: [_Write(entry, shard)] for key, entry in found.items()}
-        return None
+    def _check_expired(self, copy: Copy, key: Key, old: Entry | None, new: Entry | None) -> None:
+        is_evicted = copy.has_lacked_memory and new is None and old is not None and old.expiry_ms is not None
+        if not is_evicted and not may_expire_to(old, new, self._versions.now_ms):
+            self._fail("unexplained-change", f"without any client's write on {copy}, {key} is {new}, not {old}")
+
+    def _check_arrived(self, copy: Copy, entry: Entry) -> None:
+        """Check a key that MIGRATE has deleted. Its TTL travels as a duration, so the expiry time may differ."""
+        arrived = next(self._list_allowed(entry.key))
+        is_equal = arrived and (arrived.value, arrived.expiry_ms is None) == (entry.value, entry.expiry_ms is None)
+        if not is_equal and entry.due_ms > self._versions.now_ms:
+            self._fail("wrong-data", f"{copy} has moved {entry.key}, which was {entry}, and has arrived as {arrived}")
+
+    def take_slots(self, leader: Copy) -> Iterator[tuple[int, Shard]]:
+        """Record a leader's claims. Yield each slot that it has won from another shard, with that shard."""
+        myself = leader.data.cluster.core.myself
+        for slot in [*self._slots]:
+            owner, epoch = self._owners.get(slot, (leader.shard, -1))
+            if myself.config_epoch > epoch and myself.owned >> slot & 1:
+                self._owners[slot] = leader.shard, myself.config_epoch
+                if owner is not leader.shard:
+                    yield slot, owner
+
+    def check_all(self, leader: Copy) -> None:
+        for slot in filter(leader.answers_for, [*self._slots]):
+            self.check(slot, leader)
+
+    def check(self, slot: int, leader: Copy) -> None:
+        """Compare the owner of a slot with the truth. From now on, only what it holds is true."""
+        found = {entry.key: entry for entry in leader.content if entry.key.slot == slot}
+        for key in sorted(self._slots[slot] | found):
+            entry, allowed = found.get(key), [*self._list_allowed(key)]
+            if entry not in allowed and not any(may_expire_to(each, entry, self._versions.now_ms) for each in allowed):
+                self._fail("wrong-data", f"{key} is {entry} on {leader}, not {allowed[0]}")
+        self._slots[slot] = {key: [_Write(entry, leader.shard)] for key, entry in found.items()}

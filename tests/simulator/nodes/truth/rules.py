@@ -12,10 +12,11 @@ from typing import NamedTuple
 from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.sentinel.core.instances import DataServer
+from pyredis_cluster.node.server.data_node import DataNode
 
 from ..timeline import Timeline
 from ..world import Node, World
-from .copies import Copy, Report, Shard
+from .copies import Copy, Report, Shard, Term
 from .history import Candidates, Version
 
 PLANNED = "Planned failovers, rolling restarts and slot migrations lose no acknowledged write."
@@ -29,6 +30,8 @@ IN_SYNC = (
     "Only a replica that has been in sync with it since it started is promoted, or one with at least as much data."
 )
 NO_SENTINEL_DEADLINE = "There is no deadline if the primary has persistence, but has come back empty"
+STOPS = "after about 2 s; it has stopped by then"
+WAIT = "`WAIT 1 0` after a write returns once a replica has it."
 CONFIRMED = "until a Sentinel has [compared the copies](recovery.md#the-rule)."
 
 REPORT_WAIT_S = 0.06
@@ -73,10 +76,10 @@ class Rules:
         """Allow that a replica takes over without "whatever that replica lacks"."""
         self._forced_s[node] = self._now_s
 
-    def find_shard_id(self, copy: Copy) -> str:
+    def find_shard_id(self, data: DataNode) -> str:
         return ""
 
-    def find_term(self, copy: Copy) -> tuple[int, ...] | None:
+    def find_term(self, copy: Copy) -> Term | None:
         """Return what orders a primary among the leaders of its shard, or None if it does not claim to lead."""
         return ()
 
@@ -94,10 +97,10 @@ def _is_intact(winner: Copy, version: Version, shard: Shard, reports: list[Repor
 
 
 class ClusterRules(Rules):
-    def find_shard_id(self, copy: Copy) -> str:
-        return copy.data.cluster.core.myself.record.shard_id
+    def find_shard_id(self, data: DataNode) -> str:
+        return data.cluster.core.myself.record.shard_id
 
-    def find_term(self, copy: Copy) -> tuple[int, ...] | None:
+    def find_term(self, copy: Copy) -> Term | None:
         epoch, core = copy.data.journal.epoch, copy.data.cluster.core
         has_epoch = epoch.shard_id == core.myself.record.shard_id and epoch.end_offset is None
         return epoch.numbers if has_epoch and core.myself.is_primary and not core.leadership.is_recovering else None
@@ -188,7 +191,7 @@ class SentinelRules(Rules):
     def _find_node(self, server: DataServer) -> Node:
         return next(node for node in self._world.data_nodes if node.address.port == server.address.port)
 
-    def find_term(self, copy: Copy) -> tuple[int, ...] | None:
+    def find_term(self, copy: Copy) -> Term | None:
         groups = [each.monitor.group for each in self._world.sentinels if each.server and each.is_ready]
         self._latest = max(((each.config_epoch, each.primary.address.port) for each in groups), default=self._latest)
         epoch, port = self._latest

@@ -1,0 +1,65 @@
+"""What each node must load when it starts, by the table "Persistence" of consistency.md."""
+
+from __future__ import annotations
+
+from ..timeline import Timeline
+from ..world import World
+from .contents import compare, describe_changes
+from .copies import Copy
+from .history import ROOT, Version
+
+
+class Disks:
+    """Raises a node's `Promise` whenever the node, or the documentation, says that something is saved."""
+
+    def __init__(self, world: World, running: dict[object, Copy]) -> None:
+        self._world = world
+        self._running = running
+        self._saving: dict[Copy, Version] = {}
+        world.timeline.watchers[self] = None
+
+    def check_loaded(self, copy: Copy, previous: Copy) -> None:
+        promise = copy.promise
+        if copy.node.machine.power_cut_s >= previous.started_s:
+            promise.after_crash = promise.after_power_cut
+        if not copy.may_include(required := promise.after_crash) and not copy.data.state.is_damaged:
+            lost = describe_changes(compare(required.content, copy.content))
+            self._world.timeline.fail("lost-from-disk", f"{copy} has loaded {copy.lowest}, not {required}\n{lost}")
+
+    def on_acknowledged(self, copy: Copy, version: Version) -> None:
+        config, aof = copy.data.config, copy.data.append_only
+        if config.appendonly and config.appendfsync == "always":
+            copy.promise.raise_to(version, is_synced=True)
+        elif config.appendonly and config.appendfsync == "no" and aof.is_on:
+            copy.promise.raise_to(version, is_synced=False)
+
+    def on_change(self, timeline: Timeline) -> None:
+        """Follow the snapshots in the log."""
+        copy, line = self._running.get(self._world.scheduler.current.owner), timeline.lines[-1]
+        if copy is None or not copy.is_loaded:
+            return
+        if "Background saving started" in line:
+            self._saving[copy] = copy.lowest
+        elif "Background saving terminated with success" in line and copy.may_include(self._saving.get(copy, ROOT)):
+            copy.promise.raise_to(self._saving.get(copy, ROOT), is_synced=True)
+        elif "DB saved on disk" in line:
+            self.on_saved(copy)
+
+    def on_shutdown(self, copy: Copy) -> None:
+        """Require everything. "A primary that cannot write its append-only file" does not exit, but a replica does."""
+        is_failing = copy.data.append_only.error and not copy.is_primary
+        if copy.is_persistent and not (is_failing or copy.data.state.is_damaged):
+            self.on_saved(copy)
+
+    @staticmethod
+    def on_saved(copy: Copy) -> None:
+        copy.promise.raise_to(copy.lowest, is_synced=True)
+
+    @staticmethod
+    def on_handoff(slot: int, source: Copy, target: Copy) -> None:
+        """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
+        head = target.lowest
+        for saved, is_synced in (source.promise.after_crash, False), (source.promise.after_power_cut, True):
+            if entries := {entry for entry in saved.content & head.content if entry.key.slot == slot}:
+                first = next(each for each in head.ancestors() if each.parent and not entries <= each.parent.content)
+                target.promise.raise_to(first, is_synced=is_synced)

@@ -1,0 +1,82 @@
+"""What a reply promises, checked when it leaves the node."""
+
+from __future__ import annotations
+
+from math import inf
+
+from pyredis_cluster.chaos.history import LossWindow
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.node.execution.client import Client
+
+from ..world import Node, World
+from .copies import Copy, Reply
+from .history import ROOT, Version
+from .rules import PLANNED, STOPS, SYNCHRONOUS, WAIT
+
+
+class Replies:
+    """Checks replies against the copies.
+
+    Attributes:
+        losses: Tells the checker of the clients' histories which operations may have had no effect.
+    """
+
+    def __init__(self, world: World) -> None:
+        self.losses: list[LossWindow] = []
+        self._world = world
+
+    def _fail(self, kind: str, text: str, reason: str) -> None:
+        self._world.timeline.fail(kind, f'{text}\nThe documentation says: "{reason}"')
+
+    def is_overdue(self, copy: Copy, reply: Reply) -> bool:
+        """Return whether a primary has run a command when it should long have noticed its replacement."""
+        settings = self._world.settings
+        return settings.is_cluster and reply.time_s > copy.deposed_s + settings.timeout_ms / 1000
+
+    def check(self, copy: Copy, reply: Reply) -> None:
+        if copy.shard.leader is not copy or reply.version not in copy.shard.history:
+            self._check_stale(copy, reply)
+        elif reply.is_synchronous and self._world.settings.is_sync:
+            self._check_replicated(copy, reply.version)
+
+    def _check_stale(self, copy: Copy, reply: Reply) -> None:
+        """Check a reply of a primary that is not the leader."""
+        settings, history = self._world.settings, copy.shard.history
+        lost = reply.version.since(history.share_of(reply.version))
+        text = f"{copy} has acknowledged {reply.version} at {reply.time_s:.4f}, but {copy.shard.leader} leads"
+        if lost and settings.is_sync:
+            self._fail("lost-write", text, SYNCHRONOUS)
+        elif lost and copy.has_handed_over:
+            self._fail("lost-write", text, PLANNED)
+        elif lost and self.is_overdue(copy, reply):
+            self._fail("lost-write", text, STOPS)
+        elif not settings.is_sync:
+            self._add_window((0, SLOT_COUNT - 1), lost[0].time_s if lost else reply.time_s, [copy.node])
+
+    def _check_replicated(self, leader: Copy, version: Version) -> None:
+        chosen = leader.data.cluster.core.leadership.chosen
+        for copy in leader.shard.members.values():
+            if chosen and copy.is_in_sync_by(chosen) and not copy.may_include(version):
+                text = f"{leader} has acknowledged {version}, but {copy} has {copy.lowest}"
+                self._fail("unreplicated-reply", text, SYNCHRONOUS)
+
+    def check_wait(self, copy: Copy, client: Client, name: str, counts: list[int], others: list[Copy]) -> None:
+        """Check the numbers in a reply to WAIT or WAITAOF, given all other copies that there have been."""
+        version = copy.last_writes.get(client, ROOT)
+        holders = {each.node for each in others if each.may_include(version)}
+        if counts[-1] > len(holders) and version is not ROOT and version in copy.shard.history:
+            self._fail("unreplicated-reply", f"{name} on {copy} returns {counts}, but {holders} have {version}", WAIT)
+        if name == "waitaof" and counts[0]:
+            copy.promise.raise_to(version, is_synced=True)
+
+    def on_lost(self, versions: list[Version]) -> None:
+        starts_s: dict[int, float] = {}
+        for version in versions:
+            for key in version.changes:
+                starts_s[key.slot] = min(starts_s.get(key.slot, inf), 0 if version.is_move else version.time_s)
+        for slot, start_s in starts_s.items():
+            self._add_window((slot, slot), start_s, self._world.data_nodes)
+
+    def _add_window(self, slots: tuple[int, int], start_s: float, nodes: list[Node]) -> None:
+        now_s = self._world.scheduler.now_s
+        self.losses += (LossWindow("takeover", node.address.port, (slots,), start_s, now_s) for node in nodes)
