@@ -35,7 +35,14 @@ class KnownFault(NamedTuple):
         return bool(is_similar and re.search(self.history, episode, re.DOTALL))
 
 
-KNOWN_FAULTS: dict[str, KnownFault] = {}
+KNOWN_FAULTS = {
+    "lost-page-counts-as-damage": KnownFault(
+        "A power cut that loses an unsynced page of the AOF, but keeps a later one, can count as damage.",
+        lambda settings: settings.has_aof,
+        r"exited: .*incr\.aof is damaged|unavailable: \w+ (is damaged|is down|has no link)",
+        r" (\w+)  \[an unsynced page of (\S+\.incr\.aof) is lost\].* \1  [^\n]*\2 is damaged",
+    ),
+}
 
 
 def recognize(settings: Settings, result: Result) -> str | None:

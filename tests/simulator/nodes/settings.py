@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import import_module
 from random import Random
 from typing import Literal, Self
+
+from .machine.disk import PAGE_BYTES
 
 Topology = Literal["cluster", "sentinel", "standalone"]
 Persistence = Literal["none", "rdb", "no", "everysec", "always"]
@@ -106,6 +108,12 @@ class SentinelSettings:
 
 @dataclass(frozen=True)
 class Settings:
+    """The choices of one seed.
+
+    Attributes:
+        page_bytes: The unit in which a power cut loses data. The files are small, so some seeds have small pages.
+    """
+
     topology: Topology
     shards: int
     replicas: int
@@ -116,6 +124,7 @@ class Settings:
     directives: dict[str, object]
     limits: dict[str, int]
     sentinel: SentinelSettings
+    page_bytes: int = PAGE_BYTES
 
     @classmethod
     def choose(cls, rng: Random) -> Self:
@@ -147,7 +156,11 @@ class Settings:
         chosen = is_sync, persistence, rng.random() < 0.5, password
         voters = (rng.choice([3, 3, 3, 4, 5]), rng.randint(1, 3)) if topology == "sentinel" else (0, 0)
         sentinel = SentinelSettings(*voters, has_read_only_configs=topology == "sentinel" and rng.random() < 0.3)
-        return cls(topology, shards, replicas, *chosen, directives, limits, sentinel)
+        settings = cls(topology, shards, replicas, *chosen, directives, limits, sentinel)
+        return settings._choose_machines(rng)
+
+    def _choose_machines(self, rng: Random) -> Self:
+        return replace(self, page_bytes=rng.choice([64, 512, PAGE_BYTES]))
 
     @property
     def is_cluster(self) -> bool:

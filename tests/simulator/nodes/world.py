@@ -94,6 +94,10 @@ class Node:
         """Turn the machine on and start the server, unless it is running."""
         if not self.is_running:
             self.is_running = self.machine.is_on = True
+            for name, file in self.machine.disk.root.walk():
+                if isinstance(file, File) and file.has_lost_page:
+                    file.has_lost_page = False
+                    self._world.timeline.note(self.name, f"[an unsynced page of {name} is lost]")
             self.server, self.process = None, Process(self.machine)
             self.process.watchers[self] = None
             self.process.spawn("main", self._main)
@@ -158,8 +162,10 @@ class World:
         return Random(f"{self.seed} {purpose}")
 
     def add_machine(self, name: str) -> Machine:
-        self.machines.append(Machine(self.network, name, f"10.0.0.{100 + len(self.machines)}", self.create_rng(name)))
-        return self.machines[-1]
+        machine = Machine(self.network, name, f"10.0.0.{100 + len(self.machines)}", self.create_rng(name))
+        machine.disk.page_bytes = self.settings.page_bytes
+        self.machines.append(machine)
+        return machine
 
     def wait_until(self, kind: str, find_problem: Callable[[], str | None], interval_s: float = 0.03) -> None:
         """Wait until there is no problem. One that lasts is a violation of this kind."""

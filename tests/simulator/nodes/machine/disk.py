@@ -1,7 +1,7 @@
 """A file system that promises no more than POSIX does.
 
-A file's data is durable once the file has been synced, and its name once its directory has. A power cut keeps a random
-prefix of each file's later data, perhaps followed by zeros, and of each directory's later changes.
+A file's data is durable once the file has been synced, and its name once its directory has. A power cut keeps any of
+a file's later pages, and any of a directory's later changes. A lost page has its synced content, or else zeros.
 """
 
 from __future__ import annotations
@@ -9,13 +9,15 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
-from itertools import count, takewhile
+from itertools import count, pairwise, takewhile
 from math import inf
 from operator import eq
 from random import Random
 from stat import S_IFDIR, S_IFREG
 
 from .descriptors import Description, os_error
+
+PAGE_BYTES = 4096
 
 _inode_numbers = count(1)
 
@@ -26,6 +28,7 @@ class File:
         self.modified_s = modified_s
         self.data = bytearray()
         self.synced = b""
+        self.has_lost_page = False
 
     def stat(self) -> os.stat_result:
         return os.stat_result((S_IFREG | 0o644, self.number, 0, 1, 0, 0, len(self.data), 0, self.modified_s, 0))
@@ -35,12 +38,20 @@ class File:
         data = bytes(self.data)
         return lambda: setattr(self, "synced", data)
 
-    def lose_power(self, rng: Random) -> None:
+    def lose_power(self, rng: Random, page_bytes: int) -> None:
         if self.data != self.synced:
             common = len([*takewhile(bool, map(eq, self.synced, self.data))])
             torn = self.data[: rng.randint(common, len(self.data))]
             self.data = bytearray(rng.choice([self.synced, torn, torn.ljust(len(self.data), b"\0"), self.data]))
+            if len(self.data) > page_bytes and rng.random() < 0.7:
+                for start in range(common - common % page_bytes, len(self.data), page_bytes):
+                    if rng.random() < 0.3:
+                        self.lose_page(start, page_bytes)
             self.synced = bytes(self.data)
+
+    def lose_page(self, start: int, page_bytes: int) -> None:
+        stop, self.has_lost_page = min(start + page_bytes, len(self.data)), True
+        self.data[start:stop] = self.synced[start:stop].ljust(stop - start, b"\0")
 
 
 class Directory:
@@ -71,10 +82,15 @@ class Directory:
 
         return finish
 
-    def lose_power(self, rng: Random) -> None:
-        self._versions = [rng.choice(self._versions)]
+    def lose_power(self, rng: Random, page_bytes: int) -> None:
+        versions = self._versions[: 1 + rng.randrange(len(self._versions))]
+        self._versions = versions[:1]
+        for old, new in pairwise(versions):
+            if new is versions[-1] or rng.random() < 0.7:  # A rename stays atomic.
+                self.change({name: new.get(name) for name in old | new if old.get(name) is not new.get(name)})
+        self._versions = [self.entries]
         for inode in self.entries.values():
-            inode.lose_power(rng)
+            inode.lose_power(rng, page_bytes)
 
     def walk(self) -> Iterator[tuple[str, File | Directory]]:
         """Yield everything below, with its base name."""
@@ -90,6 +106,7 @@ class Disk:
     Attributes:
         failure_rate: The probability that an operation fails with EIO.
         sync_s: The longest time that a sync takes.
+        page_bytes: The unit in which unsynced data is lost.
     """
 
     def __init__(self, rng: Random, unix_s: Callable[[], float]) -> None:
@@ -99,6 +116,7 @@ class Disk:
         self.free_bytes = inf
         self.failure_rate = 0.0
         self.has_failed = False
+        self.page_bytes = PAGE_BYTES
         self.sync_s = rng.choice([0.0002, 0.003])
 
     def maybe_fail(self) -> None:

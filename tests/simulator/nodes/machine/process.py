@@ -68,7 +68,7 @@ class Machine:
         self.is_on, self.power_cut_s = False, self.network.scheduler.now_s
         for process in [*self.processes.values()]:
             process.terminate(signal.SIGKILL)
-        self.disk.root.lose_power(self.disk.rng)
+        self.disk.root.lose_power(self.disk.rng, self.disk.page_bytes)
 
 
 class _Queue(Waitable):
