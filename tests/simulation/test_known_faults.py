@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
+from pyredis_cluster.resharding.reshard import Goal, Resharder
 
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.disk import PAGE_BYTES
-from tests.simulator.nodes.script import settle
+from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import World
 from tests.support.simulated import simulated
 
@@ -34,3 +37,31 @@ def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page:
     node.start()
     settle(world)
     assert node.call("MGET", "synced", "unsynced") == [b"1", None]
+
+
+slow_cluster = simulated(topology="cluster", shards=2, replicas=1, slow_s=1.0)
+
+
+@known("failover-needs-fast-disks")
+@slow_cluster
+def test_killed_primary_is_replaced_on_slow_machines(world: World) -> None:
+    primary, replica = world.list_shards()[0]
+    primary.process.terminate(signal.SIGKILL)
+    assert world.timeline.wait_for_line("Failover election won", 3 * world.settings.timeout_ms / 1000)
+    wait_for(world, lambda: replica in world.list_primaries())
+
+
+@known("reshard-needs-fast-disks")
+@slow_cluster
+def test_reshard_finishes_on_slow_machines(world: World) -> None:
+    source, target = world.list_primaries()
+    goal = Goal(frozenset([target.core.myself.id]), (0,))
+    Resharder([source.address], world.access, [goal], lambda _: None).run()
+    assert target.data.cluster.owns_all([0])
+
+
+@known("catalog-needs-fast-disks")
+@slow_cluster
+def test_catalog_changes_on_slow_machines(world: World) -> None:
+    for version, node in enumerate(world.data_nodes, start=1):
+        assert node.call("CATALOG", "SET", "slowlog-max-len", version, timeout_ms=60_000) == version

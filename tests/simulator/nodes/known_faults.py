@@ -35,12 +35,36 @@ class KnownFault(NamedTuple):
         return bool(is_similar and re.search(self.history, episode, re.DOTALL))
 
 
+def _is_slow_cluster(settings: Settings) -> bool:
+    return settings.is_slow and settings.is_cluster
+
+
+_MANY_EPOCHS = r"\[\d\d+ epochs were used up meanwhile\]"
+
 KNOWN_FAULTS = {
     "lost-page-counts-as-damage": KnownFault(
         "A power cut that loses an unsynced page of the AOF, but keeps a later one, can count as damage.",
         lambda settings: settings.has_aof,
         r"exited: .*incr\.aof is damaged|unavailable: \w+ (is damaged|is down|has no link)",
         r" (\w+)  \[an unsynced page of (\S+\.incr\.aof) is lost\].* \1  [^\n]*\2 is damaged",
+    ),
+    "failover-needs-fast-disks": KnownFault(
+        "A ballot ends after a fixed time, so on slow machines a shard asks for one epoch after another.",
+        _is_slow_cluster,
+        r"stalled: \w+ is not replaced|unavailable: ",
+        _MANY_EPOCHS,
+    ),
+    "reshard-needs-fast-disks": KnownFault(
+        "A slot handoff has fixed timeouts, so on slow machines `reshard` stalls.",
+        lambda settings: _is_slow_cluster(settings) and settings.shards > 1,
+        r"stalled: reshard fails",
+        r"Slot migration \w+ to \w+ failed",
+    ),
+    "catalog-needs-fast-disks": KnownFault(
+        "A change of the catalog has a fixed timeout, so on slow machines it fails although all nodes work.",
+        _is_slow_cluster,
+        r"stalled: a change of the catalog fails: .*NOQUORUM",
+        r"undisturbed-catalog-change",
     ),
 }
 

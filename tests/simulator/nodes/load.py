@@ -125,7 +125,9 @@ class Load:
                 scheduler.sleep(worker.rng.uniform(0, 2 * BURST_S))
             worker.tick()
             if self._is_running and scheduler.now_s >= self._burst_until_s:
-                scheduler.wait_for_change(self._wakeup, worker.rng.uniform(0, PAUSE_MAX_S))
+                scheduler.wait_for_change(
+                    self._wakeup, worker.rng.uniform(0, PAUSE_MAX_S) * self._world.settings.slowdown
+                )
 
     def close(self) -> None:
         for worker in self._workers:

@@ -12,6 +12,8 @@ from .faults import FAULTS
 from .settings import Settings
 
 STEPS_MIN = 24
+SLOW_STEPS_MIN = 6
+"""Slow machines idle for longer in each episode, which takes CPU time too."""
 
 
 @dataclass(frozen=True)
@@ -45,13 +47,13 @@ class Plan:
         weights = {each: each.weight * rng.choice([0.02, 1]) + 10 * required.count(each.name) for each in usable}
         steps: list[Step] = []
         episodes = count()
-        while len(steps) < STEPS_MIN:
+        while len(steps) < (SLOW_STEPS_MIN if settings.is_slow else STEPS_MIN):
             kinds = [each for each in usable if each.is_planned] if rng.random() < 0.2 else usable
             episode, size, delay_s = next(episodes), rng.choice([1, 2, 3, 5, 8, 12]), 0.0
             first, *others = rng.choices(kinds, [weights[each] for each in kinds], k=size)
             for kind in [first, *(each for each in others if not (first.runs_alone or each.runs_alone))]:
-                delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.3]))
-                hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.2]))
+                delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.3])) * settings.slowdown
+                hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.2])) * settings.slowdown
                 steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))
         return cls(seed, settings, tuple(steps))
 

@@ -25,8 +25,12 @@ def build_world(
     directives: Mapping[str, object] = {},
     limits: Mapping[str, int] = {},
     sentinel: SentinelSettings | None = None,
+    slow_s: float = 0,
 ) -> World:
-    """Return a world with these `Settings`. All other directives but `SHORT_TIMES` have their defaults."""
+    """Return a world with these `Settings`. All other directives but `SHORT_TIMES` have their defaults.
+
+    `slow_s` is the longest fsync and round trip, and must be one of `SLOW_TIMEOUTS_MS`.
+    """
     implied: dict[str, object] = {**SHORT_TIMES, "save": "3600 1" if persistence == "rdb" else '""'}
     if persistence not in ("none", "rdb"):
         implied |= {"appendonly": "yes", "appendfsync": persistence}
@@ -36,7 +40,8 @@ def build_world(
         implied |= dict.fromkeys(["requirepass", "masterauth"], password)
     modes = is_sync, persistence, uses_hostnames, password
     details = {**implied, **directives}, {**limits}, sentinel or SentinelSettings()
-    return create_world(seed, Settings(topology, shards, replicas, *modes, *details))
+    settings = Settings(topology, shards, replicas, *modes, *details)
+    return create_world(seed, settings.slow_down(sync_s=slow_s, round_trip_s=slow_s) if slow_s else settings)
 
 
 def run_script(world: World, script: Callable[[], None]) -> None:

@@ -14,7 +14,7 @@ Persistence = Literal["none", "rdb", "no", "everysec", "always"]
 """No files, snapshots, or an AOF with this `appendfsync`."""
 
 TIMEOUT_MS = 500
-"""When a silent node counts as failed. A longer time would only add idle work."""
+"""When a silent node counts as failed, unless the machines are slow. A longer time would only add idle work."""
 PASSWORD = "secret"
 CLUSTER_SECRET = "0123456789abcdef0123456789abcdef"
 SESSION_USER = "session"
@@ -50,6 +50,8 @@ SHORT_TIMES = {
     "repl-timeout": 3,
     "tcp-keepalive": 2,
 }
+SLOW_TIMEOUTS_MS = {0.15: 5000, 0.4: 5000, 1.0: 10_000}
+"""The longest fsync or round trip of a slow seed in seconds, and the node timeout that suits it."""
 _SENTINEL_TIMING = {
     "info-period": 1000,
     "ping-period": 200,
@@ -105,6 +107,14 @@ class SentinelSettings:
         timeouts = {"down-after-milliseconds": self.down_after_ms, "failover-timeout": self.failover_timeout_ms}
         return {"quorum": self.quorum, **timeouts}
 
+    def slow_down(self, factor: int) -> Self:
+        return replace(
+            self,
+            down_after_ms=factor * self.down_after_ms,
+            failover_timeout_ms=factor * self.failover_timeout_ms,
+            timing={name: factor * duration_ms for name, duration_ms in self.timing.items()},
+        )
+
 
 @dataclass(frozen=True)
 class Settings:
@@ -112,6 +122,9 @@ class Settings:
 
     Attributes:
         page_bytes: The unit in which a power cut loses data. The files are small, so some seeds have small pages.
+        timeout_ms: When a silent node counts as failed.
+        slow_sync_s: If not 0, the longest fsync of every node throughout the run.
+        slow_round_trip_s: If not 0, the longest round trip between two nodes throughout the run.
     """
 
     topology: Topology
@@ -125,6 +138,9 @@ class Settings:
     limits: dict[str, int]
     sentinel: SentinelSettings
     page_bytes: int = PAGE_BYTES
+    timeout_ms: int = TIMEOUT_MS
+    slow_sync_s: float = 0
+    slow_round_trip_s: float = 0
 
     @classmethod
     def choose(cls, rng: Random) -> Self:
@@ -160,7 +176,35 @@ class Settings:
         return settings._choose_machines(rng)
 
     def _choose_machines(self, rng: Random) -> Self:
-        return replace(self, page_bytes=rng.choice([64, 512, PAGE_BYTES]))
+        settings = replace(self, page_bytes=rng.choice([64, 512, PAGE_BYTES]))
+        if rng.random() < 1 / 8:
+            delay_s = rng.choice([*SLOW_TIMEOUTS_MS])
+            sync_s, round_trip_s = rng.choice([(delay_s, 0), (0, delay_s), (delay_s, delay_s)])
+            return settings.slow_down(sync_s=sync_s, round_trip_s=round_trip_s)
+        return settings
+
+    def slow_down(self, *, sync_s: float, round_trip_s: float) -> Self:
+        """Return these settings for slow machines, with all times stretched as much as the node timeout."""
+        timeout_ms = SLOW_TIMEOUTS_MS[max(sync_s, round_trip_s)]
+        factor = timeout_ms // TIMEOUT_MS
+        times = {name: factor * value for name, value in SHORT_TIMES.items()}
+        return replace(
+            self,
+            directives=self.directives | times | {"hz": 2},
+            sentinel=self.sentinel.slow_down(factor),
+            timeout_ms=timeout_ms,
+            slow_sync_s=sync_s,
+            slow_round_trip_s=round_trip_s,
+        )
+
+    @property
+    def slowdown(self) -> int:
+        """The factor for every duration that was chosen with `TIMEOUT_MS` in mind."""
+        return self.timeout_ms // TIMEOUT_MS
+
+    @property
+    def is_slow(self) -> bool:
+        return self.slowdown > 1
 
     @property
     def is_cluster(self) -> bool:
@@ -179,4 +223,6 @@ class Settings:
 
     def __str__(self) -> str:
         files = f"appendfsync {self.persistence}" if self.has_aof else f"files: {self.persistence}"
-        return f"{self.topology} {self.shards}x{1 + self.replicas}, {'sync' if self.is_sync else 'async'}, {files}"
+        delays = {"fsyncs": self.slow_sync_s, "round trips": self.slow_round_trip_s}
+        parts = [f"{self.topology} {self.shards}x{1 + self.replicas}", "sync" if self.is_sync else "async", files]
+        return ", ".join([*parts, *(f"{name} of {delay_s} s" for name, delay_s in delays.items() if delay_s)])

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from random import Random
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
+from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.local.sentinel import plan_group, select_settings
 from pyredis_cluster.node.config.config import Config, ConfigFileError
@@ -27,7 +29,7 @@ from .machine.event_loop import run_trio
 from .machine.network import Network
 from .machine.process import Machine, Process
 from .machine.scheduler import Scheduler
-from .settings import CLUSTER_SECRET, TIMEOUT_MS, Settings
+from .settings import CLUSTER_SECRET, Settings
 from .timeline import Timeline, Violation
 
 CONFIG_FILE = "/etc/node.conf"
@@ -37,6 +39,8 @@ RESTART_DELAY_S = 0.4
 """When the supervisor starts a node that has exited by itself."""
 RECOVERY_TIMEOUT_S = 20.0
 """Twice the longest fixed timeouts of a node, such as that for a silent migration target."""
+RECOVERY_NODE_TIMEOUTS = 12
+"""How long slow machines get instead."""
 
 
 class Node:
@@ -53,6 +57,8 @@ class Node:
     def __init__(self, world: World, name: str, *arguments: str) -> None:
         self.name = name
         self.machine = world.add_machine(name)
+        self.machine.delay_s = world.settings.slow_round_trip_s / 4  # Both ends add it, in both directions.
+        self.machine.disk.sync_s = world.settings.slow_sync_s or self.machine.disk.sync_s
         self.address = Address(self.machine.ip, 7000 + len(world.nodes))
         self.server: Server | None = None
         self.is_running = self.is_ready = self.may_exit = False
@@ -141,10 +147,13 @@ class World:
     def __init__(self, seed: int, settings: Settings) -> None:
         self.seed = seed
         self.settings = settings
-        self.access = Access(password=settings.password, timeout_ms=2 * TIMEOUT_MS)
+        self.access = Access(password=settings.password, timeout_ms=2 * settings.timeout_ms)
         self.scheduler = Scheduler()
         self.timeline = Timeline(self.scheduler)
         self.network = Network(self.scheduler, self.create_rng("network"))
+        if settings.slow_round_trip_s:  # A tiny window would take hundreds of round trips for one reply.
+            self.network.buffer_bytes = max(self.network.buffer_bytes, 1 << 16)
+        self.recovery_timeout_s = max(RECOVERY_TIMEOUT_S, RECOVERY_NODE_TIMEOUTS * settings.timeout_ms / 1000)
         self.on_exit: list[Callable[[Node, int], None]] = []
         self.nodes: list[Node] = []
         self.machines: list[Machine] = []
@@ -169,12 +178,32 @@ class World:
 
     def wait_until(self, kind: str, find_problem: Callable[[], str | None], interval_s: float = 0.03) -> None:
         """Wait until there is no problem. One that lasts is a violation of this kind."""
-        deadline_s = self.scheduler.now_s + RECOVERY_TIMEOUT_S
+        deadline_s, epoch = self.scheduler.now_s + self.recovery_timeout_s, self._find_current_epoch()
         while problem := find_problem():
             if self.scheduler.now_s > deadline_s:
+                self._note_epochs_since(epoch)
                 raise Violation(kind, problem)
-            self.scheduler.sleep(interval_s)
+            self.scheduler.sleep(interval_s * self.settings.slowdown)
             interval_s *= 1.05
+
+    @contextmanager
+    def requiring_progress(self, action: str) -> Iterator[None]:
+        """Treat an OperatorError in the block as a violation."""
+        epoch = self._find_current_epoch()
+        try:
+            yield
+        except OperatorError as error:
+            self._note_epochs_since(epoch)
+            raise Violation("stalled", f"{action} fails: {error}") from None
+
+    def _find_current_epoch(self) -> int:
+        members = [node for node in self.data_nodes if node.is_ready and self.settings.is_cluster]
+        return max((node.core.view.current_epoch for node in members), default=0)
+
+    def _note_epochs_since(self, epoch: int) -> None:
+        """Show whether ballots have been failing, which most of them do not log."""
+        if (count := self._find_current_epoch() - epoch) > 0:
+            self.timeline.note("", f"[{count} epochs were used up meanwhile]")
 
     # Deployment
 

@@ -1,6 +1,6 @@
 """The faults and the operator's actions. Importing a module registers its faults."""
 
-from . import machines, operations, planner, sentinel
+from . import machines, operations, planner, progress, sentinel
 from .injection import FAULTS, Fault, Injection
 
-__all__ = ["FAULTS", "Fault", "Injection", "machines", "operations", "planner", "sentinel"]
+__all__ = ["FAULTS", "Fault", "Injection", "machines", "operations", "planner", "progress", "sentinel"]

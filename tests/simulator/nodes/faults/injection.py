@@ -85,4 +85,4 @@ class Injection:
         return node
 
     def sleep_up_to(self, seconds: float) -> None:
-        self.world.scheduler.sleep(self.rng.uniform(0, seconds))
+        self.world.scheduler.sleep(self.rng.uniform(0, seconds) * self.world.settings.slowdown)

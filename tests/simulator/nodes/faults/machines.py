@@ -162,8 +162,8 @@ def cut_link(run: Injection) -> Steps:
 
 @fault()
 def delay(run: Injection) -> Steps:
-    delay_s = run.rng.choice([0.01, 0.1, 0.6])
-    return _set(run.hit_one(detail=f"{delay_s} s").machine, "delay_s", delay_s, 0)
+    delay_s, normal_s = run.rng.choice([0.01, 0.1, 0.6]), run.world.settings.slow_round_trip_s / 4
+    return _set(run.hit_one(detail=f"{delay_s} s").machine, "delay_s", normal_s + delay_s, normal_s)
 
 
 @fault(applies=lambda settings: settings.is_cluster)
@@ -209,8 +209,8 @@ def failing_disk(run: Injection) -> Steps:
 
 @fault()
 def slow_disk(run: Injection) -> Steps:
-    sync_s = run.rng.choice([0.03, 0.3, 3])
-    return _set(run.hit_one(detail=f"{sync_s} s").machine.disk, "sync_s", sync_s, 0.003)
+    sync_s, normal_s = run.rng.choice([0.03, 0.3, 3]), run.world.settings.slow_sync_s or 0.003
+    return _set(run.hit_one(detail=f"{sync_s} s").machine.disk, "sync_s", normal_s + sync_s, normal_s)
 
 
 def _replace_files(run: Injection, node: Node, files: Directory, saved_s: float) -> Steps:

@@ -74,7 +74,9 @@ def coordinated_failover(run: Injection) -> Steps:
     first, second = run.hit_one(world.data_nodes[:1]), run.choose(world.data_nodes[1:2])
 
     def hand_over(primary: Node, replica: Node) -> None:
-        primary.call("FAILOVER", "TO", replica.address.host, replica.address.port, "TIMEOUT", 5000)
+        primary.call(
+            "FAILOVER", "TO", replica.address.host, replica.address.port, "TIMEOUT", 10 * world.settings.timeout_ms
+        )
         world.wait_until("unavailable", lambda: None if primary.data.replication.link_up else f"{primary} has no link")
         world.wait_until("unavailable", lambda: find_unrecovered(world))
 

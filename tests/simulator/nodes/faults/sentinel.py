@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 
-from ..settings import TIMEOUT_MS
 from .injection import FAULTS, Injection, Steps, fault
 
 _STAGES = ("+vote-for-leader", "+elected-leader", "+selected-slave", "+promoted-slave", "+slave-reconf-sent")
@@ -21,7 +20,7 @@ def interrupted_failover(run: Injection) -> Steps:
         stopped = run.hit_one(world.list_primaries())
         stopped.machine.cut_power()
     try:
-        if world.timeline.wait_for_line(run.rng.choice(_STAGES), 4 * TIMEOUT_MS / 1000):
+        if world.timeline.wait_for_line(run.rng.choice(_STAGES), 4 * world.settings.timeout_ms / 1000):
             name = run.rng.choice(_INTERRUPTIONS)
             run.label += f": {name}"
             yield from FAULTS[name].inject(run) or [None]
