@@ -52,11 +52,26 @@ def _has_replicas(settings: Settings) -> bool:
     return settings.replicas > 0
 
 
+def _has_copies(settings: Settings) -> bool:
+    return settings.replicas > 0 or settings.has_aof
+
+
 def _has_sentinels(settings: Settings) -> bool:
     return settings.topology == "sentinel"
 
 
 BUGS = {
+    # Commands
+    "spop-journaled-as-sent": Bug("commands.set:spop", "client.context.journal.active", "False", _has_copies),
+    "blocked-on-a-replica": Bug(
+        "replication.replication:Replication.follow",
+        "self.blocking.abort_all(_DEMOTED, ",
+        "dict(",
+        lambda settings: settings.topology == "standalone" and settings.replicas,
+    ),
+    "blocked-on-a-lost-slot": Bug(
+        "cluster.routing:ClusterRouter.refresh", "self._redirect_blocked()", "pass", _has_shards
+    ),
     # The catalog
     "catalog-needs-no-majority": Bug(
         "cluster.catalog.agreement:Agreement._collect_votes",
@@ -173,7 +188,19 @@ BUGS = {
         lambda settings: settings.is_cluster and settings.replicas and not settings.is_sync,
         "failover",
     ),
+    "lowest-offset-wins": Bug(
+        "gossip.recovery.rule:_rank",
+        "-offset",
+        "offset",
+        lambda settings: settings.is_cluster and settings.replicas > 1 and not settings.is_sync,
+    ),
     # Slot migration
+    "tail-drops-hset": Bug(
+        "cluster.migration.tail:JournalTail.journal_entry",
+        "if not self._is_moving[",
+        'if args[0].upper() == b"HSET" or not self._is_moving[',
+        _has_shards,
+    ),
     "reshard-loses-saved-keys": Bug(
         "cluster.migration.outgoing:OutgoingMigration._needs_first_save",
         "self._migrations.is_shard_persistent",

@@ -21,12 +21,13 @@ from pyredis_cluster.resharding.fix import fix_slots
 
 from .load import SEARCH
 from .machine.descriptors import PipeReader, PipeWriter
-from .machine.disk import OpenFile
+from .machine.disk import Directory, File, OpenFile
 from .machine.network import StreamSocket
 from .sessions import DATABASE
 from .timeline import Violation
-from .world import Node, World
+from .world import DATA_DIRECTORY, Node, World
 
+MANIFEST = "appendonly.aof.manifest"
 PIPE_ENDS_MAX = 4
 """The reactor and the heartbeat each have a pipe."""
 
@@ -111,6 +112,20 @@ def find_lag(world: World) -> str | None:
                 return f"{node} is at offset {node.data.journal.offset}, not {members[0].data.journal.offset}"
             if node.data.reactor.is_working or node.data.append_only.unwritten_bytes:
                 return f"{node} is busy"
+    return None
+
+
+def find_unsynced(world: World) -> str | None:
+    """Require that a power cut would change neither the AOF's manifest nor a file that it lists."""
+    for node in world.data_nodes:
+        directory = node.machine.disk.find(f"{DATA_DIRECTORY}/appendonlydir")
+        assert isinstance(directory, Directory)
+        manifest = directory.entries[MANIFEST]
+        assert isinstance(manifest, File)
+        for name in [MANIFEST, *re.findall(r"^file (\S+) .* type [bi]", manifest.data.decode(), re.MULTILINE)]:
+            file = directory.synced_entries.get(name)
+            if not isinstance(file, File) or file is not directory.entries[name] or file.synced != file.data:
+                return f"{node} has not synced {name}"
     return None
 
 

@@ -31,6 +31,8 @@ from .timeline import Violation
 from .truth import Truth
 from .world import DATA_DIRECTORY, Node, World
 
+SAVE_RATE = 0.5
+"""The share of episodes that start with all writes on all disks."""
 LOG_WAIT_S = 0.2
 MOMENT_S = 0.03
 """The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
@@ -135,7 +137,7 @@ class Run:
     def _run_episode(self, episode: int, steps: Iterable[Step]) -> None:
         world, rng, first_event = self._world, self._world.create_rng(f"episode {episode}"), len(self._history.events)
         self._settle()
-        if world.settings.has_aof or (world.settings.persistence == "rdb" and rng.random() < 0.6):
+        if world.settings.persistence != "none" and rng.random() < SAVE_RATE:
             self._save()
         node = rng.choice(world.data_nodes)
         directory = node.machine.disk.find(DATA_DIRECTORY)
@@ -209,14 +211,17 @@ class Run:
         return None
 
     def _save(self) -> None:
-        """Get all writes onto all disks, so that no later crash may lose them."""
+        """Get all writes onto all disks, so that no later crash may lose them. Only `appendfsync no` needs help."""
         world = self._world
+        if world.settings.persistence in ("always", "everysec"):
+            self._wait_until("unsynced", lambda _: checks.find_lag(world) or checks.find_unsynced(world))
         for node in world.data_nodes:
-            with suppress(NodeRefused):  # A child is saving.
-                if world.settings.has_aof:
-                    node.machine.disk.sync_all()
-                    self._truth.on_saved(node)
-                else:
+            if world.settings.persistence == "no":
+                node.machine.disk.sync_all()
+            if world.settings.has_aof:
+                self._truth.on_saved(node)
+            else:
+                with suppress(NodeRefused):  # A child is saving.
                     node.call("SAVE")
 
     # Checks that send commands
@@ -229,7 +234,7 @@ class Run:
         with closing(driver.client):
             driver.read_all([*map(self._probes.write, self._load.tags), *(each for each in reads if each.key in keys)])
         relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
-        self._undecided_keys += checks.check_operations([*relevant, *self._truth.losses])
+        self._undecided_keys += checks.check_operations([*relevant, *self._truth.replies.losses])
 
     def _check_search(self, node: Node) -> str | None:
         if not self._world.settings.is_cluster and self._truth.has_rewound:

@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import OperatorError
 
-from ..settings import TIMEOUT_MS, Settings
+from ..settings import Settings
 from ..world import Node, World
 from .injection import Injection, Steps, fault
 
@@ -53,9 +53,10 @@ def failover_with_lag(run: Injection) -> Steps:
     with ExitStack() as stack:
         stack.enter_context(_cut_off(world, lagging, [primary]))
         run.load.burst()
-        run.sleep_up_to(0.4 * TIMEOUT_MS / 1000)
+        run.sleep_up_to(0.2)
         _take_down(run, run.choose([primary]), stack)
-        world.timeline.wait_for_line("+switch-master" if world.sentinels else "election won", 3 * TIMEOUT_MS / 1000)
+        promotion = "+switch-master" if world.sentinels else "election won"
+        world.timeline.wait_for_line(promotion, 3 * world.settings.timeout_ms / 1000)
         yield
 
 

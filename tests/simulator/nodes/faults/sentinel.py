@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 
-from ..settings import TIMEOUT_MS, Settings
+from ..settings import Settings
 from ..world import Node
 from .injection import FAULTS, Injection, Steps, fault
 
@@ -26,7 +26,7 @@ def interrupted_failover(run: Injection) -> Steps:
         stopped = run.hit_one(world.list_primaries())
         stopped.machine.cut_power()
     try:
-        if world.timeline.wait_for_line(run.rng.choice(_STAGES), 4 * TIMEOUT_MS / 1000):
+        if world.timeline.wait_for_line(run.rng.choice(_STAGES), 4 * world.settings.timeout_ms / 1000):
             name = run.rng.choice(_INTERRUPTIONS)
             run.label += f": {name}"
             yield from FAULTS[name].inject(run) or [None]
@@ -51,7 +51,7 @@ def freeze_sentinels(run: Injection) -> Steps:
     frozen = [each.process for each in world.sentinels]
     for process in frozen:
         process.freeze()
-    run.sleep_up_to(6 * TIMEOUT_MS / 1000)
+    run.sleep_up_to(3)
     for node in stopped:
         node.start()
     yield

@@ -10,6 +10,7 @@ from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.messages import Kind, Message
 from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
 from pyredis_cluster.gossip.state.outbox import Outbox
+from pyredis_cluster.node.execution.blocking import Blocking
 from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.execution.command import Command
 from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
@@ -35,6 +36,7 @@ class Probes:
         for name in ("get_raw", "put", "remove", "mark_modified"):
             self._wrap(Database, name, self._touch)
         self._wrap(Dispatcher, "call", self._call)
+        self._wrap(Blocking, "complete", self._complete)
         self._wrap(Replayer, "apply", self._apply)
         self._wrap(Journal, "append", self._observe_after)  # Expiry, eviction and purges are no commands.
         self._wrap(Reactor, "_flush", self._observe_after)
@@ -89,6 +91,11 @@ class Probes:
         self._truth.on_command(copy, client, command, reply)
         return reply
 
+    def _complete(self, copy: Copy, original: Original, blocking: Blocking, client: Client, reply: bytes) -> None:
+        if client.blocked is not None and client.blocked.kind == "wait" and not copy.depth:
+            self._truth.on_reply(copy, client, client.blocked.command, reply)
+        original(blocking, client, reply)
+
     def _apply(self, copy: Copy, original: Original, *args: Any) -> None:
         self._run_atomically(copy, original, *args)
         self._truth.observe(copy)
@@ -98,7 +105,7 @@ class Probes:
         if (message := outbox._sends[-1].message).copy is not None:
             self._truth.observe_data(copy)
             self._reports[message.sender, message.boot, message.sequence] = copy.report()
-        if message.kind == Kind.SYNC_PROPOSE and copy.shard:
+        if message.kind == Kind.SYNC_PROPOSE:
             copy.shard.proposals.append((copy, unpack_sync_set(message.body[0])))
 
     def _receive(self, copy: Copy, original: Original, core: ClusterCore, message: Message, *args: Any) -> None:

@@ -26,9 +26,7 @@ FINAL = "it publishes its final position, and no replica with less is elected wh
 REQUIRED = "A copy may lead if it is *intact*, or if every *required* copy has reported and none has a higher position."
 NO_DEADLINE = "waits only about one node timeout for a replica that is down, unless its files are missing"
 HANDOVER = "`SENTINEL FAILOVER` while the primary is reachable and not marked down | None"
-IN_SYNC = (
-    "Only a replica that has been in sync with it since it started is promoted, or one with at least as much data."
-)
+IN_SYNC = "Only a replica that has been in sync with it since it started is promoted"
 NO_SENTINEL_DEADLINE = "There is no deadline if the primary has persistence, but has come back empty"
 STOPS = "after about 2 s; it has stopped by then"
 WAIT = "`WAIT 1 0` after a write returns once a replica has it."
@@ -233,3 +231,10 @@ class SentinelRules(Rules):
             for group in groups
         ]
         return copy.is_loaded and all(copy.node in nodes for nodes in up)
+
+
+def choose_rules(world: World, copies: dict[Node, Copy]) -> Rules:
+    """Return the rules of a world's topology. `copies` must always have each node's latest one."""
+    if world.sentinels:
+        return SentinelRules(world, copies)
+    return ClusterRules(world) if world.settings.is_cluster else Rules(world)
