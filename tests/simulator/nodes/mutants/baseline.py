@@ -83,7 +83,8 @@ def _compile_probes() -> tuple[Patch, dict[str, set[int]]]:
         source = load_file(path)
         vars(source.module)["_on_reached"] = lines.add
         if source.functions:
-            probes |= source.compile(ast.fix_missing_locations(_ProbeInserter().visit(ast.parse(source.text))))
+            _ProbeInserter().visit(tree := ast.parse(source.text))
+            probes |= source.compile(ast.fix_missing_locations(tree))
     return probes, reached
 
 
