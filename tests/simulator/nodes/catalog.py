@@ -41,8 +41,9 @@ def _read(node: Node, register: str) -> int | None:
 class CatalogChanges:
     """Treats two settings, the name of a user and the prefixes of two indexes as registers, with unique values."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, *, with_indexes: bool = True) -> None:
         self._world = world
+        self._registers = [*SETTINGS, *INDEXES * with_indexes, "users"]
         self._values = count(FIRST_VALUE)
         self._writes = defaultdict[str, list[_Write]](lambda: [_Write(None, 0, 0)])
         self._version = 0
@@ -51,7 +52,7 @@ class CatalogChanges:
         world.timeline.watchers[self] = None
 
     def change(self, node: Node, rng: Random) -> None:
-        register = rng.choice([*SETTINGS, *INDEXES, "users"])
+        register = rng.choice(self._registers)
         write = _Write(None if register != "users" and rng.random() < 0.3 else next(self._values), self._now_s)
         self._writes[register].append(write)
         try:

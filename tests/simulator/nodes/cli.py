@@ -13,6 +13,7 @@ from .bugs import BUGS
 from .faults import FAULTS
 from .isolation import prepare, run_all, run_one
 from .plan import Plan
+from .reach import list_unreached
 from .run import Result
 
 PROGRAM = "python -m tests.simulator.nodes"
@@ -81,7 +82,7 @@ def main() -> int:
         return int(not _find_bug(options.find, options.seeds))
     plans = (replace(Plan.choose(seed, options.fault), bug=options.bug) for seed in options.seeds)
     plans = (plan if options.only is None else plan.keep(options.only) for plan in plans)
-    totals = Counter[str]()
+    totals, reached = Counter[str](), Counter[str]()
     for plan, result in run_all(plans, options.jobs):
         if options.timeline:
             print(plan.settings.directives, plan.settings.limits, *result.timeline, result.violation, sep="\n")
@@ -90,10 +91,14 @@ def main() -> int:
         planned = sum(count for name, count in result.faults.items() if FAULTS[name].is_planned)
         totals.update({"seeds": 1, "failed": int(bool(result.violation)), "faults": result.faults.total()})
         totals.update({"of them planned": planned, "requests": result.operations, "undecided": result.undecided_keys})
+        totals.update({"writes with an effect": result.writes})
+        reached.update(result.reached)
         totals.update({name: result.faults[name] for name in options.fault})
         if result.violation and not (options.keep_going or options.timeline):
             _report_failure(plan, result, options)
             return 1
+    if len(options.seeds) > 1:
+        print(f"Never reached: {', '.join(list_unreached(reached)) or 'nothing'}")
     cpu_s = sum(os.times()[:4])
     counts = ", ".join(f"{count:,} {name}" for name, count in totals.items())
     print(f"{counts}; {cpu_s:.0f} s of CPU, {totals['faults'] * 60 / cpu_s:.0f} faults per CPU minute")

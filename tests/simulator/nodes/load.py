@@ -1,4 +1,4 @@
-"""The workloads and clients of `pyredis-cluster verify`, in simulated threads."""
+"""All clients of a run: those of `pyredis-cluster verify` with their workloads, the sessions and the swarm."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from pyredis_cluster.chaos.workloads import SMALL_KEY_WORKLOADS, Workload, find_
 from .catalog import CatalogChanges
 from .machine.scheduler import Waitable
 from .sessions import Session, WatchingClient
+from .swarm.schedule import Swarm
 from .world import GATEWAY_PORT, World
 
 CLIENTS = 6
@@ -28,6 +29,7 @@ OPERATIONS_PER_KEY_MAX = 25
 PAUSE_MAX_S = 0.5
 BURST_S = 0.005
 """Requests matter most while a fault begins, so the clients hardly pause then."""
+WIPING_RATE = 1 / 12
 
 INDEX = "documents"
 CREATE_INDEX = ("FT.CREATE", INDEX, "PREFIX", 1, "document:", "SCHEMA", "n", "NUMERIC")
@@ -54,7 +56,12 @@ class IndexedHashes:
 
 
 class Load:
-    """Clients that send requests during `running`, and record them in `history`."""
+    """Clients that send requests during `running`, and record those of the `workloads` in `history`.
+
+    Attributes:
+        wipes_databases: Whether the swarm sends FLUSHALL, FLUSHDB and SWAPDB. Then it is the only load, and no key or
+            index can be expected to last.
+    """
 
     def __init__(self, world: World) -> None:
         workloads.OPERATIONS_PER_KEY_MAX = OPERATIONS_PER_KEY_MAX
@@ -63,24 +70,29 @@ class Load:
         self._wakeup = Waitable()
         self._is_running = False
         self._burst_until_s = 0.0
-        self.catalog = CatalogChanges(world)
+        self.wipes_databases = world.create_rng("wiping").random() < WIPING_RATE
+        self.catalog = CatalogChanges(world, with_indexes=not self.wipes_databases)
         self.history = History(origin_s=0)
         shards = {str(first): range(first, last + 1) for first, last in allocate_slots(world.settings.shards)}
         self.tags = [tag for found in find_tags(shards, TAGS_PER_SHARD).values() for tag in found]
         self.slots = [*map(tag_slot, self.tags)]
         names = ["append", *rng.sample([*SMALL_KEY_WORKLOADS], 3)]
         self.workloads: list[Workload] = [SMALL_KEY_WORKLOADS[name](self.tags) for name in dict.fromkeys(names)]
-        self.has_index = rng.random() < 0.25
+        self.has_index = rng.random() < 0.25 and not self.wipes_databases
         self.workloads += [IndexedHashes(self.tags)] * self.has_index
         kinds = {"cluster": ["direct", "bundled", "gateway"], "sentinel": ["bundled"], "standalone": ["bundled"]}
         self._workers = [
             Worker(self.connect(kind, f"{kind}-{index}"), self.workloads, Random(rng.random()), 0, PIPELINE_MAX)
             for index, kind in enumerate((kinds[world.settings.topology] * CLIENTS)[:CLIENTS])
         ]
-        addresses = [node.address for node in world.data_nodes] + self._list_gateways() * 2 * world.settings.is_cluster
+        gateways = self._list_gateways() * world.settings.is_cluster
+        addresses = [node.address for node in world.data_nodes] + gateways * 2
         self._sessions = [
             Session(addresses, world.access, self.tags, Random(rng.random())) for _ in range(rng.choice([0, 0, 3]))
         ]
+        if self.wipes_databases:
+            self.workloads, self._workers, self._sessions = [], [], []
+        self._swarm = Swarm(world, self.tags, gateways, wipes_databases=self.wipes_databases)
 
     def _list_gateways(self) -> list[Address]:
         return [Address(node.machine.ip, GATEWAY_PORT) for node in self._world.relays or self._world.data_nodes]
@@ -103,20 +115,22 @@ class Load:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Send requests during the block, and wait for the last replies after it."""
+        """Send requests during the block, and wait for the last replies after it, except those of blocked clients."""
         self._is_running = True
         workers: list[Worker | Session] = [*self._workers, *self._sessions]
         placed = zip(cycle(self._world.applications), workers)
         threads = [process.spawn("client", partial(self._run, worker)) for process, worker in placed]
-        yield
-        self._is_running = False
-        self._wakeup.notify()
+        with self._swarm.running():
+            yield
+            self._is_running = False
+            self._wakeup.notify()
         for thread in threads:
             thread.join()
 
     def burst(self) -> None:
         self._burst_until_s = self._world.scheduler.now_s + BURST_S
         self._wakeup.notify()
+        self._swarm.burst()
 
     def _run(self, worker: Worker | Session) -> None:
         scheduler = self._world.scheduler
@@ -132,3 +146,4 @@ class Load:
             worker.recorder.client.close()
         for session in self._sessions:
             session.close()
+        self._swarm.close()

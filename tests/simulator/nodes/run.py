@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 
@@ -25,6 +25,7 @@ from .losses import Losses
 from .machine.disk import Directory
 from .machine.event_loop import seed_trio
 from .plan import Plan, Step
+from .reach import Reach
 from .settings import Settings
 from .stdlib import count_only, simulate_stdlib
 from .timeline import Violation
@@ -44,6 +45,7 @@ class Result:
         trace: A digest of the timeline and of every operation, with their times.
         faults: How many of each kind took effect.
         undecided_keys: How often the linearizability checker gave up.
+        reached: How often each command had an effect, and each rare path was taken.
     """
 
     violation: str
@@ -52,6 +54,8 @@ class Result:
     faults: Counter[str]
     operations: int = 0
     undecided_keys: int = 0
+    writes: int = 0
+    reached: Counter[str] = field(default_factory=Counter)
 
     @property
     def kind(self) -> str:
@@ -80,6 +84,7 @@ class Run:
         if plan.bug:
             BUGS[plan.bug].insert()
         self._world = world = create_world(plan.seed, plan.settings)
+        self._reach = Reach(world)
         self._load = Load(world)
         count_only(self._load.slots)
         self._history = self._load.history
@@ -101,7 +106,8 @@ class Run:
             violation = f"internal-error: {error!r}\n{traceback.format_exc()}"
         operations = [(op.start_s, op.end_s, op.result, op.error) for op in self._history.select(Operation)]
         trace = hashlib.sha1(repr((world.timeline.lines, operations)).encode()).hexdigest()[:16]
-        return Result(violation, trace, world.timeline.lines, self._faults, len(operations), self._undecided_keys)
+        counts = len(operations), self._undecided_keys, self._reach.writes, self._reach.counts
+        return Result(violation, trace, world.timeline.lines, self._faults, *counts)
 
     def _main(self) -> None:
         world = self._world
@@ -218,7 +224,7 @@ class Run:
 
     def _read_back(self, events: list[Event]) -> None:
         """Write to every slot, read the keys of these events, and check the histories of those keys."""
-        keys = {event.key for event in events if isinstance(event, Operation)}
+        keys = {event.key for event in events if isinstance(event, Operation) and not self._load.wipes_databases}
         reads = [request for each in (*self._load.workloads, self._probes) for request in each.final_reads()]
         driver = self._load.connect("direct" if self._world.settings.is_cluster else "bundled", "checker")
         with closing(driver.client):

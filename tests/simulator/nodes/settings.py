@@ -28,15 +28,19 @@ _DIRECTIVES: dict[str, list[object]] = {
     "maxmemory": [0, "1gb"],
     "maxmemory-policy": ["noeviction", "volatile-random", "volatile-lru"],
     "hash-max-listpack-entries": [2, 128],
+    "list-max-listpack-size": [2, -2],
     "repl-backlog-size": [1, "1mb"],
     "repl-diskless-load": ["disabled", "on-empty-db", "swapdb"],
     "repl-diskless-sync": ["yes", "no"],
+    "set-max-intset-entries": [2, 512],
+    "set-max-listpack-entries": [3, 128],
+    "stream-node-max-entries": [2, 100],
     "zset-max-listpack-entries": [2, 128],
 }
 _COMMON_DIRECTIVES = {
     "cluster-allow-insecure-bus": "yes",
-    "cluster-databases": 2,
-    "databases": 2,
+    "cluster-databases": 3,
+    "databases": 3,
     "user": f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all",
 }
 SHORT_TIMES = {
