@@ -27,7 +27,8 @@ from ..world import World
 from .generator import DATABASES, Generator, Mix, Request
 
 GATEWAY_RATE = 0.1
-PIPELINE_REQUESTS = (3, 15, 25, 40)
+PIPELINE_REQUESTS = (10, 30, 60, 90)
+"""In a single shard. More shards get more pipelines, and so shorter ones."""
 
 _tokens = count()
 
@@ -94,7 +95,7 @@ class PipelineClient(SwarmClient):
     """Sends a pipeline on each tick, and checks that each command gets one reply."""
 
     def _send(self, connection: Connection, mix: Mix) -> None:
-        size = self._rng.choice(PIPELINE_REQUESTS)
+        size = self._rng.choice(PIPELINE_REQUESTS) // self._world.settings.shards
         requests = [self._generator.generate(mix, self._database) for _ in range(size)]
         replies = self._exchange(connection, requests)
         if target := _find_redirect(replies, AskError):
