@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import inspect
-import textwrap
 from collections.abc import Callable
-from pkgutil import resolve_name
-from types import CodeType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from .edits import Patch, apply_patch, load_source
 from .settings import Settings
 
 
 class Bug(NamedTuple):
-    """An edit to one function of node/.
+    """An edit to one function.
 
     Attributes:
+        function: Its module, a colon and its qualified name. The module is in node/, unless it starts with `gossip.`.
         applies: Selects the seeds whose configuration runs that code.
         faults: The kinds that the search makes frequent. Their times, victims and order stay random.
     """
@@ -26,18 +24,20 @@ class Bug(NamedTuple):
     applies: Callable[[Settings], object]
     faults: str = ""
 
-    def compile(self) -> tuple[Any, CodeType]:
-        """Return the function and its edited code, or raise LookupError if the edit no longer fits."""
-        function = resolve_name(f"pyredis_cluster.node.{self.function}")
-        source = inspect.getsource(function)
-        if source.count(self.old) != 1:
+    def compile(self) -> Patch:
+        """Return the edited code, or raise LookupError if the edit no longer fits."""
+        module, _, name = self.function.partition(":")
+        source = load_source(module if module.startswith("gossip.") else f"node.{module}")
+        lines = source.text.splitlines(keepends=True)
+        spans = [slice(node.lineno - 1, node.end_lineno) for each, node in source.functions if each == name]
+        found = [span for span in spans for _ in range("".join(lines[span]).count(self.old))]
+        if len(found) != 1:
             raise LookupError(f"{self.function} must contain {self.old!r} exactly once")
-        module = compile(textwrap.dedent(source.replace(self.old, self.new)), self.function, "exec")
-        return function, next(each for each in module.co_consts if getattr(each, "co_name", "") == function.__name__)
+        lines[found[0]] = ["".join(lines[found[0]]).replace(self.old, self.new)]
+        return source.compile("".join(lines))
 
     def insert(self) -> None:
-        function, code = self.compile()
-        function.__code__ = code
+        apply_patch(self.compile())
 
 
 def _syncs_alone(settings: Settings) -> bool:
@@ -52,11 +52,26 @@ def _has_replicas(settings: Settings) -> bool:
     return settings.replicas > 0
 
 
+def _has_copies(settings: Settings) -> bool:
+    return settings.replicas > 0 or settings.has_aof
+
+
 def _has_sentinels(settings: Settings) -> bool:
     return settings.topology == "sentinel"
 
 
 BUGS = {
+    # Commands
+    "spop-journaled-as-sent": Bug("commands.set:spop", "client.context.journal.active", "False", _has_copies),
+    "blocked-on-a-replica": Bug(
+        "replication.replication:Replication.follow",
+        "self.blocking.abort_all(_DEMOTED, ",
+        "dict(",
+        lambda settings: settings.topology == "standalone" and settings.replicas,
+    ),
+    "blocked-on-a-lost-slot": Bug(
+        "cluster.routing:ClusterRouter.refresh", "self._redirect_blocked()", "pass", _has_shards
+    ),
     # The catalog
     "catalog-needs-no-majority": Bug(
         "cluster.catalog.agreement:Agreement._collect_votes",
@@ -173,7 +188,19 @@ BUGS = {
         lambda settings: settings.is_cluster and settings.replicas and not settings.is_sync,
         "failover",
     ),
+    "lowest-offset-wins": Bug(
+        "gossip.recovery.rule:_rank",
+        "-offset",
+        "offset",
+        lambda settings: settings.is_cluster and settings.replicas > 1 and not settings.is_sync,
+    ),
     # Slot migration
+    "tail-drops-hset": Bug(
+        "cluster.migration.tail:JournalTail.journal_entry",
+        "if not self._is_moving[",
+        'if args[0].upper() == b"HSET" or not self._is_moving[',
+        _has_shards,
+    ),
     "reshard-loses-saved-keys": Bug(
         "cluster.migration.outgoing:OutgoingMigration._needs_first_save",
         "self._migrations.is_shard_persistent",

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import groupby
 
-from pyredis_cluster.chaos.history import Event, LossWindow, Operation
+from pyredis_cluster.chaos.history import Event, Operation
 from pyredis_cluster.chaos.workloads import UniqueWrites
 from pyredis_cluster.errors import NodeRefused, OperatorError
 
@@ -21,7 +21,6 @@ from .bugs import BUGS
 from .faults import FAULTS, Injection
 from .invariants import ElectionAudit, RestartAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, Load
-from .losses import Losses
 from .machine.disk import Directory
 from .machine.event_loop import seed_trio
 from .plan import Plan, Step
@@ -29,8 +28,11 @@ from .reach import Reach
 from .settings import Settings
 from .stdlib import count_only, simulate_stdlib
 from .timeline import Violation
+from .truth import Truth
 from .world import DATA_DIRECTORY, Node, World
 
+SAVE_RATE = 0.5
+"""The share of episodes that start with all writes on all disks."""
 LOG_WAIT_S = 0.2
 MOMENT_S = 0.03
 """The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
@@ -88,9 +90,9 @@ class Run:
         self._load = Load(world)
         count_only(self._load.slots)
         self._history = self._load.history
-        self._losses = Losses(world, self._load.slots)
+        self._truth = Truth(world)
         self._probes = UniqueWrites(self._load.tags)
-        self._backups: dict[Node, tuple[Directory, float]] = {}
+        self._backups: dict[Node, Directory] = {}
         self._faults = Counter[str]()
         self._undecided_keys = 0
 
@@ -135,15 +137,14 @@ class Run:
     def _run_episode(self, episode: int, steps: Iterable[Step]) -> None:
         world, rng, first_event = self._world, self._world.create_rng(f"episode {episode}"), len(self._history.events)
         self._settle()
-        if world.settings.has_aof or (world.settings.persistence == "rdb" and rng.random() < 0.6):
+        if world.settings.persistence != "none" and rng.random() < SAVE_RATE:
             self._save()
         node = rng.choice(world.data_nodes)
         directory = node.machine.disk.find(DATA_DIRECTORY)
         assert isinstance(directory, Directory)
-        self._backups[node] = deepcopy(directory), self._losses.saved_s[node]
+        self._backups[node] = deepcopy(directory)
 
         world.timeline.note("", f"[episode {episode}: the shards are {world.list_shards()}]")
-        self._losses.begin_episode()
         with self._load.running():
             for thread in [world.operator.spawn("fault", partial(self._inject, step)) for step in steps]:
                 thread.join()
@@ -154,7 +155,7 @@ class Run:
         for node in world.nodes:
             node.may_exit = False
 
-        self._history.events += self._losses.end_episode()
+        self._truth.check()
         checks.check_copies(world)
         self._load.catalog.check()
         self._read_back(self._history.events[first_event:])
@@ -169,7 +170,7 @@ class Run:
         self._load.burst()
         world.scheduler.sleep(0 if step.log_lines else rng.uniform(0, BURST_S))
         try:
-            steps = fault.inject(Injection(fault, str(step), world, self._load, self._losses, self._backups, rng))
+            steps = fault.inject(Injection(fault, str(step), world, self._load, self._truth, self._backups, rng))
             for _ in steps or [None]:
                 self._faults[fault.name] += 1
                 world.scheduler.sleep(step.hold_s if steps else MOMENT_S)
@@ -210,15 +211,18 @@ class Run:
         return None
 
     def _save(self) -> None:
-        """Get all writes onto all disks, so that no later crash may lose them."""
-        world, now_s = self._world, self._world.scheduler.now_s
+        """Get all writes onto all disks, so that no later crash may lose them. Only `appendfsync no` needs help."""
+        world = self._world
+        if world.settings.persistence in ("always", "everysec"):
+            self._wait_until("unsynced", lambda _: checks.find_lag(world) or checks.find_unsynced(world))
         for node in world.data_nodes:
-            with suppress(NodeRefused):  # A child is saving.
-                if world.settings.has_aof:
-                    node.machine.disk.sync_all()
-                else:
+            if world.settings.persistence == "no":
+                node.machine.disk.sync_all()
+            if world.settings.has_aof:
+                self._truth.on_saved(node)
+            else:
+                with suppress(NodeRefused):  # A child is saving.
                     node.call("SAVE")
-                self._losses.saved_s[node] = now_s
 
     # Checks that send commands
 
@@ -230,10 +234,10 @@ class Run:
         with closing(driver.client):
             driver.read_all([*map(self._probes.write, self._load.tags), *(each for each in reads if each.key in keys)])
         relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
-        self._undecided_keys += checks.check_operations(relevant)
+        self._undecided_keys += checks.check_operations([*relevant, *self._truth.replies.losses])
 
     def _check_search(self, node: Node) -> str | None:
-        if not self._world.settings.is_cluster and any(each.start_s == 0 for each in self._history.select(LossWindow)):
+        if not self._world.settings.is_cluster and self._truth.has_rewound:
             with suppress(NodeRefused):  # Its definition may have been lost with the keys.
                 node.call(*CREATE_INDEX)
         return checks.check_search(self._world, node)
