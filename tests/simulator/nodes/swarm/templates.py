@@ -297,7 +297,7 @@ FAMILIES = {
         <TS.INCRBY|TS.DECRBY> key decimal [TIMESTAMP {50..99}]
         TS.DEL key {0..30} timestamp
         TS.ALTER key series-options
-        TS.CREATERULE key other AGGREGATION <'avg'|'sum'|'last'|'twa'> 10 [3] [; TS.DELETERULE other key]
+        [TS.DELETERULE key other;] TS.CREATERULE key other AGGREGATION <'avg'|'sum'|'last'|'twa'> 10 [3]
         """,
     ),
     "vector-set": Family(
