@@ -28,6 +28,7 @@ from .timeline import Violation
 from .world import DATA_DIRECTORY, Node, World
 
 MANIFEST = "appendonly.aof.manifest"
+EVERYSEC_LAG_S = 2
 PIPE_ENDS_MAX = 4
 """The reactor and the heartbeat each have a pipe."""
 
@@ -115,18 +116,27 @@ def find_lag(world: World) -> str | None:
     return None
 
 
-def find_unsynced(world: World) -> str | None:
-    """Require that a power cut would change neither the AOF's manifest nor a file that it lists."""
+def _list_aof_files(node: Node) -> Iterator[tuple[str, File, bytes]]:
+    """Yield the manifest and the files that it lists, each with what a power cut would certainly leave of it."""
+    directory = node.machine.disk.find(f"{DATA_DIRECTORY}/appendonlydir")
+    assert isinstance(directory, Directory)
+    manifest = directory.entries[MANIFEST]
+    assert isinstance(manifest, File)
+    for name in [MANIFEST, *re.findall(r"^file (\S+) .* type [bi]", manifest.data.decode(), re.MULTILINE)]:
+        file = directory.entries[name]
+        assert isinstance(file, File)
+        yield name, file, file.synced if directory.synced_entries.get(name) is file else b""
+
+
+def wait_for_fsyncs(world: World) -> None:
+    """Require that what is in the AOFs now gets synced in time. The nodes must have settled."""
+    sizes = {file: len(file.data) for node in world.data_nodes for _, file, _ in _list_aof_files(node)}
+    deadline_s = world.scheduler.now_s + EVERYSEC_LAG_S * world.settings.slowdown
     for node in world.data_nodes:
-        directory = node.machine.disk.find(f"{DATA_DIRECTORY}/appendonlydir")
-        assert isinstance(directory, Directory)
-        manifest = directory.entries[MANIFEST]
-        assert isinstance(manifest, File)
-        for name in [MANIFEST, *re.findall(r"^file (\S+) .* type [bi]", manifest.data.decode(), re.MULTILINE)]:
-            file = directory.synced_entries.get(name)
-            if not isinstance(file, File) or file is not directory.entries[name] or file.synced != file.data:
-                return f"{node} has not synced {name}"
-    return None
+        while unsynced := [name for name, file, synced in _list_aof_files(node) if len(synced) < sizes.get(file, 0)]:
+            if world.scheduler.now_s > deadline_s:
+                raise Violation("unsynced", f"{node} has not synced {unsynced}")
+            world.scheduler.sleep(0.05 * world.settings.slowdown)
 
 
 def find_reported_problem(world: World) -> str | None:

@@ -213,8 +213,6 @@ class Run:
     def _save(self) -> None:
         """Get all writes onto all disks, so that no later crash may lose them. Only `appendfsync no` needs help."""
         world = self._world
-        if world.settings.persistence in ("always", "everysec"):
-            self._wait_until("unsynced", lambda _: checks.find_lag(world) or checks.find_unsynced(world))
         for node in world.data_nodes:
             if world.settings.persistence == "no":
                 node.machine.disk.sync_all()
@@ -223,6 +221,9 @@ class Run:
             else:
                 with suppress(NodeRefused):  # A child is saving.
                     node.call("SAVE")
+        if world.settings.has_aof:
+            checks.wait_for_fsyncs(world)
+            self._settle()
 
     # Checks that send commands
 

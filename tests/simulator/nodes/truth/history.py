@@ -83,6 +83,9 @@ class Versions:
         self._all = [ROOT]
         self._by_content = {ROOT.content: [ROOT]}
 
+    def on_clock(self, unix_ms: int) -> None:
+        self.now_ms = max(self.now_ms, unix_ms)
+
     def add(self, parent: Version, content: Content, *, time_s: float, writer: str) -> Version:
         changes = compare(parent.content, content)
         self._all.append(version := Version(content, parent, changes, parent.depth + 1, time_s, writer))

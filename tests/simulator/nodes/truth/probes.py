@@ -11,7 +11,7 @@ from pyredis_cluster.gossip.model.messages import Kind, Message
 from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
 from pyredis_cluster.gossip.state.outbox import Outbox
 from pyredis_cluster.node.execution.blocking import Blocking
-from pyredis_cluster.node.execution.client import Client
+from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
 from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
@@ -33,6 +33,7 @@ class Probes:
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
         self._reports: dict[tuple[str, int, int], Report] = {}
+        self._nested_writes: dict[Copy, Command | None] = {}
         for name in ("get_raw", "put", "remove", "mark_modified"):
             self._wrap(Database, name, self._touch)
         self._wrap(Dispatcher, "call", self._call)
@@ -76,19 +77,15 @@ class Probes:
         finally:
             copy.depth -= 1
 
-    def _call(
-        self,
-        copy: Copy,
-        original: Original,
-        dispatcher: Dispatcher,
-        client: Client,
-        command: Command,
-        args: list[bytes],
-    ) -> Any:
+    def _call(self, copy: Copy, original: Original, *args: Any) -> Any:
+        _, client, command, _ = args
+        is_write = command.may_write and not client.flags & CLIENT_TRUSTED
         if copy.depth:
-            return original(dispatcher, client, command, args)
-        reply: bytes = self._run_atomically(copy, original, dispatcher, client, command, args)
-        self._truth.on_command(copy, client, command, reply)
+            self._nested_writes[copy] = command if is_write else self._nested_writes.get(copy)
+            return original(*args)
+        reply = self._run_atomically(copy, original, *args)
+        nested = self._nested_writes.pop(copy, None)
+        self._truth.on_command(copy, client, command, reply, write=command if is_write else nested)
         return reply
 
     def _complete(self, copy: Copy, original: Original, blocking: Blocking, client: Client, reply: bytes) -> None:

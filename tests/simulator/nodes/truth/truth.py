@@ -59,6 +59,7 @@ class Truth:
         previous, shard = self._latest.get(node), self._shards[self.rules.find_shard_id(node.data)]
         copy = Copy(node, previous.promise if previous else Promise(), shard, self._scheduler.now_s)
         self._latest[node] = self._by_process[node.process] = copy
+        self._versions.on_clock(node.data.clock.unix_ms)
         self._join(copy, shard)
         self._identify(copy)
         if previous is not None:
@@ -99,7 +100,7 @@ class Truth:
             return
         was_primary, copy.is_primary = copy.is_primary, not copy.data.state.is_replica
         copy.has_lacked_memory |= copy.node.machine.used_memory_bytes > MEMORY_BYTES
-        self._versions.now_ms = max(self._versions.now_ms, copy.data.clock.unix_ms)
+        self._versions.on_clock(copy.data.clock.unix_ms)
         before, copy.content = copy.content, copy.reader.read()
         if copy.content is before or copy.content == before:
             return
@@ -128,16 +129,18 @@ class Truth:
 
     # Replies
 
-    def on_command(self, copy: Copy, client: Client, command: Command, reply: bytes) -> None:
-        """Take in the effect of a command, whose reply has not been added to the client's output yet."""
-        if client.flags & CLIENT_TRUSTED:
-            self.observe(copy)
-            return
+    def on_command(self, copy: Copy, client: Client, command: Command, reply: bytes, *, write: Command | None) -> None:
+        """Take in the effect of a command, whose reply has not been added to the client's output yet.
+
+        Args:
+            write: The command or one that it has called, if that may write for a client.
+        """
         before = copy.content
-        self.observe(copy, command if command.may_write or command.name == "exec" else None)
-        if copy.content is not before and command.is_write:
+        self.observe(copy, write)
+        if copy.content is not before and command.is_write and copy.is_primary:
             copy.last_writes[client] = copy.settle()
-        self.on_reply(copy, client, command, reply)
+        if not client.flags & CLIENT_TRUSTED:
+            self.on_reply(copy, client, command, reply)
 
     def on_reply(self, copy: Copy, client: Client, command: Command, reply: bytes) -> None:
         is_answer = reply[:1] not in (b"", b"-") and client.connection is not None and client.frontend is None
