@@ -81,6 +81,7 @@ LOG_PATHS = {
     "torn AOF transaction reverted": "Revert incomplete MULTI/EXEC",
     "copy set aside": "Its data was saved in",
 }
+UNEQUAL_ELECTION = "election among replicas at different offsets"
 
 
 def list_write_commands(server: DataNode) -> set[str]:
@@ -92,7 +93,7 @@ def list_write_commands(server: DataNode) -> set[str]:
 def list_unreached(reached: Counter[str]) -> list[str]:
     server = create_server(Config())
     assert isinstance(server, DataNode)
-    return sorted({*list_write_commands(server), *WRITE_PATHS, *CALL_PATHS, *LOG_PATHS} - reached.keys())
+    return sorted({*list_write_commands(server), *WRITE_PATHS, *CALL_PATHS, *LOG_PATHS, UNEQUAL_ELECTION} - reached.keys())
 
 
 class Reach:
@@ -114,6 +115,17 @@ class Reach:
 
     def on_change(self, timeline: Timeline) -> None:
         self.counts.update(name for name, text in LOG_PATHS.items() if text in timeline.lines[-1])
+        if "Starting a failover election" in timeline.lines[-1] and self._has_unequal_replica():
+            self.counts[UNEQUAL_ELECTION] += 1
+
+    def _has_unequal_replica(self) -> bool:
+        """Return whether the running node's primary has another replica, at another offset."""
+        node, replicas = self._find_running_node(), [each.data for each in self._world.list_replicas()]
+        return node is not None and node.state.is_replica and any(
+            other.cluster.core.myself.primary_id == node.cluster.core.myself.primary_id
+            and other.journal.offset != node.journal.offset
+            for other in replicas
+        )
 
     def _find_running_node(self) -> DataNode | None:
         machine = current_process(self._world.scheduler).machine

@@ -92,12 +92,12 @@ class Swarm:
             if self._is_running:
                 lane.waiter.tick(mix)
             if self._is_running and not lane.due:
-                scheduler.wait_for_change(lane, rng.uniform(0, IDLE_PAUSE_MAX_S))
+                scheduler.wait_for_change(lane, rng.uniform(0, IDLE_PAUSE_MAX_S) * self._world.settings.slowdown)
             scheduler.sleep(rng.uniform(0, rng.choice(BUSY_PAUSES_MAX_S)))
 
     def burst(self) -> None:
-        """Write to about one slot of each shard, because a fault is about to begin."""
-        for lane in self._rng.sample(self._lanes, len(self._lanes) // 2):
+        """Write to some of the slots, because a fault is about to begin."""
+        for lane in self._rng.sample(self._lanes, max(2, len(self._lanes) // 2)):
             lane.hurry(self._rng.randint(1, 2))
 
     def on_change(self, timeline: Timeline) -> None:
