@@ -70,8 +70,9 @@ def test_write_that_is_not_on_disk_cannot_be_read(world: World) -> None:
     with failing_disk(node, range(1000)):
         with pytest.raises(NodeUnreachable):
             node.call("SET", "k", "v")
-        with pytest.raises(NodeRefused, match="MISCONF"):
-            node.call("GET", "k")
+        for command in ("GET k", "DBSIZE", "MEMORY USAGE k"):
+            with pytest.raises(NodeRefused, match="MISCONF"):
+                node.call(*command.split())
 
 
 @simulated(topology="standalone", replicas=0, persistence="always")
