@@ -52,6 +52,11 @@ def test_planner_converges_under_faults(seeds: str) -> None:
     assert re.search(r" [1-9]\d* apply", simulate(seeds, "--fault", "apply", "--fault", "lose-volume"))
 
 
+@pytest.mark.long
+def test_seeds_reach_every_write_command_and_rare_path() -> None:
+    assert "Never reached: nothing\n" in simulate("0-399")
+
+
 @pytest.mark.system
 def test_failure_is_reduced_to_a_command_that_replays_it() -> None:
     [seed] = re.findall(r"by seed (\d+)", simulate("0-999", "--find", "skipped-fsync"))

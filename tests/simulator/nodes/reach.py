@@ -78,7 +78,6 @@ LOG_PATHS = {
     "partial resync after a failover": "Master replication ID changed",
     "partial resync rejected": "Partial resynchronization not accepted",
     "torn AOF tail trimmed": "Truncating the AOF",
-    "torn AOF transaction reverted": "Revert incomplete MULTI/EXEC",
     "copy set aside": "Its data was saved in",
 }
 UNEQUAL_ELECTION = "election among replicas at different offsets"

@@ -28,7 +28,7 @@ _BEGINNINGS = re.compile(
     r"|\+selected-slave|User requested shutdown"
 )
 """Log lines with which a save, a rewrite, a sync or a change of primary begins."""
-_MIGRATION_STEP = b"SYNCSLOTS"
+_MIGRATION_STEP = re.compile(b"SYNCSLOTS|RESTORE-ASKING")
 
 
 class _Lane(Waitable):
@@ -112,11 +112,12 @@ class Swarm:
 
     def _on_send(self, machine: Machine, data: bytes) -> None:
         """Follow migrations by their messages, because they log only their end."""
-        if _MIGRATION_STEP in data and (node := self._find_data_node(machine)):
-            for job in node.data.migrations.jobs():
-                for lane in self._lanes if job.exporting and not job.state.is_final else ():
-                    if lane.writer.slot in job.slots:
-                        lane.hurry(PIPELINES_PER_MIGRATION_STEP)
+        if self._world.settings.is_cluster and _MIGRATION_STEP.search(data) and (node := self._find_data_node(machine)):
+            jobs = [job for job in node.data.migrations.jobs() if job.exporting and not job.state.is_final]
+            moving = [node.core.slot_map.migrating, *(job.slots for job in jobs)]
+            for lane in self._lanes:
+                if any(lane.writer.slot in slots for slots in moving):
+                    lane.hurry(PIPELINES_PER_MIGRATION_STEP)
 
     def _find_data_node(self, machine: Machine | None) -> Node | None:
         return next((node for node in self._world.data_nodes if node.machine is machine and node.is_ready), None)
