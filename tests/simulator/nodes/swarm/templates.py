@@ -330,7 +330,7 @@ SERVER_COMMANDS = """
     FUNCTION DUMP; FUNCTION <DELETE 'swarm' | FLUSH [ASYNC]>; FUNCTION RESTORE dumped-functions [FLUSH|REPLACE]
     create-index; <FT.ALTER search-index SCHEMA ADD field TAG | FT.SYNUPDATE search-index group e0 e1>
     create-index; <FT.ALIASADD|FT.ALIASUPDATE> alias search-index [; FT.ALIASDEL alias]
-    create-index; FT.DROPINDEX search-index
+    create-index; FT.DROPINDEX search-index [DD]
 """
 """They take long, so they are rare even in an episode that has picked them."""
 

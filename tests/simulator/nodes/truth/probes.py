@@ -36,6 +36,7 @@ class Probes:
         self._nested_writes: dict[Copy, Command | None] = {}
         for name in ("get_raw", "put", "remove", "mark_modified"):
             self._wrap(Database, name, self._touch)
+        self._wrap(Database, "swap_contents", self._swap)
         self._wrap(Dispatcher, "call", self._call)
         self._wrap(Blocking, "complete", self._complete)
         self._wrap(Replayer, "apply", self._apply)
@@ -60,6 +61,12 @@ class Probes:
         if database.keyspace is copy.data.keyspace:  # A replica loads a snapshot into another one.
             copy.reader.touched.add((database, key))
         return original(database, key, *args)
+
+    @staticmethod
+    def _swap(copy: Copy, original: Original, *databases: Database) -> None:
+        """Follow each SWAPDB, because a replica may apply two before it is read again."""
+        original(*databases)
+        copy.reader.touch_all(each for each in databases if each.keyspace is copy.data.keyspace)
 
     def _observe_before(self, copy: Copy, original: Original, *args: Any) -> None:
         self._truth.observe(copy)
