@@ -61,3 +61,24 @@ def test_source_of_a_slot_keeps_it_when_it_replaces_the_target(world: World) -> 
     source.call("CLUSTER", "FAILOVER")
     wait_for(world, lambda: target.data.state.is_replica)
     assert source.call("GET", "b") == b"moved"
+
+
+@pytest.mark.xfail(strict=True, reason="nodes.conf keeps the slot importing, so the stale keys of the snapshot stay")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_import_does_not_adopt_the_keys_of_an_earlier_ownership(world: World) -> None:
+    first, second = world.nodes
+    first.call("SET", "b", "old")
+    first.call("SAVE")
+    move_key(first, second)
+    close_slot(first, second)
+    settle(world)
+    second.call("DEL", "b")
+    second.call("SAVE")
+    first.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", second.core.myself.id)
+    second.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", first.core.myself.id)
+    first.process.terminate(signal.SIGKILL)
+    first.start()
+    settle(world)
+    close_slot(second, first)
+    settle(world)
+    assert first.call("GET", "b") is None
