@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import cycle
-from random import Random
 
 from pyredis_cluster.admin.plan import Address
 
@@ -59,7 +58,7 @@ class Swarm:
         self, world: World, tags: Sequence[str], gateways: Sequence[Address], *, wipes_databases: bool
     ) -> None:
         self._world = world
-        self._rng: Random = world.create_rng("swarm")
+        self._rng = world.create_rng("swarm")
         self._wipes_databases = wipes_databases
         self._lanes = [_Lane(world, tag, gateways) for tag in tags]
         self._is_running = False

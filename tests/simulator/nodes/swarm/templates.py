@@ -44,7 +44,8 @@ VARIABLES = {
     "field": "f{0..7}",
     "fields": "FIELDS <1 field | 2 field field | 3 field field field>",
     "score": "{0..9} | decimal",
-    "aggregate": "[WEIGHTS index decimal] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
+    # Other weights could make a score -0. As in Redis, only a skiplist keeps that sign, and a reload may pack it.
+    "aggregate": "[WEIGHTS count {0..9}.25] [AGGREGATE <SUM|MIN|MAX|COUNT>]",
     "position": "13.{0..99} 38.{0..99}",
     "geo-store": "{20..99} KM [COUNT count [ANY]] [ASC|DESC] <STORE|STOREDIST> other",
     "id": "1-{0..5} | 1-{0..12}",
