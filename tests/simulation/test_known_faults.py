@@ -3,24 +3,53 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial, wraps
 
 import pytest
+from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 
+from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, read_version
+from tests.simulator.nodes.checks import check_copies
+from tests.simulator.nodes.faults.membership import add
+from tests.simulator.nodes.faults.state_files import AOF_DIRECTORY, CATALOG_FILE, put_file, read_file
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.disk import PAGE_BYTES
-from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.world import World
-from tests.support.simulated import simulated
+from tests.simulator.nodes.script import settle
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import Test, simulated
 
 pytestmark = pytest.mark.exhaustive  # The default tier has no place for a test that does not pass.
 
 
-def known(name: str) -> pytest.MarkDecorator:
-    return pytest.mark.xfail(reason=f"{name}: {KNOWN_FAULTS[name].summary}", strict=True)
+class ExpectedFailureError(Exception):
+    """A script has failed as its known fault explains."""
 
 
-@known("lost-page-counts-as-damage")
+def known(name: str, symptom: str) -> Callable[[Test], Test]:
+    """Expect a `simulated` test to fail with this text. Passing is an error, and so is any other failure."""
+
+    def decorate(test: Test) -> Test:
+        @wraps(test)
+        def run(**arguments: object) -> None:
+            try:
+                test(**arguments)
+            except pytest.fail.Exception as failure:
+                # The message is a traceback, which also quotes the source.
+                if any(symptom in line for line in failure.msg.splitlines() if not line.startswith(" ")):
+                    raise ExpectedFailureError(symptom) from None
+                raise
+
+        run.__wrapped__ = test.__wrapped__  # This is how the other interpreter finds the script.
+        reason = f"{name}: {KNOWN_FAULTS[name].summary}"
+        return pytest.mark.xfail(reason=reason, raises=ExpectedFailureError, strict=True)(run)
+
+    return decorate
+
+
+@known("lost-page-counts-as-damage", "incr.aof is damaged")
 @pytest.mark.parametrize("page", [0, 1], ids=["first", "middle"])
 @simulated(topology="standalone", replicas=0, persistence="no")
 def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page: int) -> None:
@@ -42,16 +71,16 @@ def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page:
 slow_cluster = simulated(topology="cluster", shards=2, replicas=1, slow_s=1.0)
 
 
-@known("failover-needs-fast-disks")
+@known("failover-needs-fast-disks", "no replica has won")
 @slow_cluster
 def test_killed_primary_is_replaced_on_slow_machines(world: World) -> None:
     primary, replica = world.list_shards()[0]
     primary.process.terminate(signal.SIGKILL)
-    assert world.timeline.wait_for_line("Failover election won", 3 * world.settings.timeout_ms / 1000)
-    wait_for(world, lambda: replica in world.list_primaries())
+    world.timeline.wait_for_line("Failover election won", 3 * world.settings.timeout_ms / 1000)
+    assert replica.core.myself.is_primary, "no replica has won"
 
 
-@known("reshard-needs-fast-disks")
+@known("reshard-needs-fast-disks", "MigrationFailed")
 @slow_cluster
 def test_reshard_finishes_on_slow_machines(world: World) -> None:
     source, target = world.list_primaries()
@@ -60,8 +89,97 @@ def test_reshard_finishes_on_slow_machines(world: World) -> None:
     assert target.data.cluster.owns_all([0])
 
 
-@known("catalog-needs-fast-disks")
+@known("catalog-needs-fast-disks", "NOQUORUM")
 @slow_cluster
 def test_catalog_changes_on_slow_machines(world: World) -> None:
     for version, node in enumerate(world.data_nodes, start=1):
         assert node.call("CATALOG", "SET", "slowlog-max-len", version, timeout_ms=60_000) == version
+
+
+three_nodes = simulated(topology="cluster", shards=3, replicas=0, directives={"cluster-require-full-coverage": "no"})
+
+
+def kill(node: Node) -> None:
+    node.process.terminate(signal.SIGKILL)
+
+
+def try_to_set(node: Node, name: str, value: int) -> None:
+    with suppress(OperatorError):
+        node.call("CATALOG", "SET", name, value, timeout_ms=10_000)
+
+
+@known("joiner-erases-its-promise", "forked-catalog: version 1")
+@simulated(topology="cluster", shards=1, replicas=2)
+def test_first_version_of_the_catalog_has_one_content(world: World) -> None:
+    CatalogChanges(world)
+    first, second, _ = world.data_nodes  # The replicas have joined as empty nodes.
+    first.data.catalog._agreement._highest_ballot = 1 << 40  # Otherwise chance decides whose ballot is higher.
+    first.interrupt_when(partial(has_accepted_change, first), first.process.freeze)
+    second.interrupt_when(partial(read_version, second), second.process.freeze)
+    for node, name in ((first, "slowlog-max-len"), (second, "acllog-max-len")):
+        world.operator.spawn("catalog", partial(try_to_set, node, name, 1000))
+        world.scheduler.sleep(0.1)
+    first.process.thaw()
+    world.scheduler.sleep(0.1)
+    second.process.thaw()
+    settle(world)
+
+
+@known("catalog-votes-are-lost-with-its-file", "the user is back")
+@three_nodes
+def test_deleted_catalog_does_not_bring_a_revoked_user_back(world: World) -> None:
+    first, second, absent = world.data_nodes
+    first.call("CATALOG", "SET", "users", "user app on >app ~* +@all")
+    settle(world)
+    kill(absent)
+    first.call("CATALOG", "SET", "users", "", timeout_ms=5000)
+    kill(first)
+    kill(second)
+    put_file(second.machine.disk, CATALOG_FILE, None)
+    second.may_exit = True
+    second.start()
+    absent.start()
+    world.scheduler.sleep(3)
+    assert not absent.core.health.ok or b"app" not in absent.call("ACL", "USERS"), "the user is back"
+
+
+@known("joiners-outvote-a-chosen-change", "forked-catalog: version 2")
+@three_nodes
+def test_version_has_one_content_although_nodes_join_before_it_is_announced(world: World) -> None:
+    CatalogChanges(world)
+    proposer, voter, absent = world.data_nodes
+    proposer.call("CATALOG", "CREATE")
+    settle(world)
+    kill(absent)
+    proposer.interrupt_when(lambda: read_version(proposer) > 1, partial(kill, proposer))
+    try_to_set(proposer, "slowlog-max-len", 1000)
+    absent.start()
+    for node in (world.create_data_node(), world.create_data_node()):
+        node.start()
+        add(world, node, [voter, absent])
+    kill(voter)
+    try_to_set(absent, "acllog-max-len", 1000)
+    proposer.start()
+    voter.start()
+    settle(world)
+
+
+@known("aof-parts-of-two-nodes-load", "diverged")
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_replica_rejects_a_part_of_the_aof_of_its_primary(world: World) -> None:
+    primary, replica = world.data_nodes
+    for key in ("first", "second"):  # The base of the replica's AOF has neither.
+        primary.call("INCR", key)
+        settle(world)
+        primary.call("BGREWRITEAOF")
+        world.scheduler.sleep(1)
+    primary.call("INCR", "third")
+    settle(world)
+    replica.machine.cut_power()
+    own, foreign = (
+        f"{AOF_DIRECTORY}/{node.data.append_only.files.manifest.files[-1].name}" for node in (replica, primary)
+    )
+    put_file(replica.machine.disk, own, read_file(primary.machine.disk, foreign))
+    replica.start()
+    settle(world)
+    check_copies(world)

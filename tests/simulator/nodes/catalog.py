@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import count
 from math import inf
@@ -38,8 +39,21 @@ def _read(node: Node, register: str) -> int | None:
     return next((int(user.name) for user in node.data.users if user.name.isdigit()), None)
 
 
+def read_version(node: Node) -> int:
+    """Return the version that a node has saved, and announces with its next message."""
+    return node.core.myself.record.catalog.version
+
+
+def has_accepted_change(node: Node) -> bool:
+    assert node.data.catalog is not None
+    return node.data.catalog._agreement._store.saved.accepted is not None
+
+
 class CatalogChanges:
-    """Treats two settings, the name of a user and the prefixes of two indexes as registers, with unique values."""
+    """Treats two settings, the name of a user and the prefixes of two indexes as registers, with unique values.
+
+    It also checks that each version has one content, as soon as a member learns it.
+    """
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -48,10 +62,12 @@ class CatalogChanges:
         self._version = 0
         """The latest acknowledged one."""
         self._versions_at_start: dict[Node, int] = {}
+        self._first_learners: dict[int, tuple[int, Node]] = {}
+        """For each version, the ID of its change, and the first node that had it."""
         world.timeline.watchers[self] = None
 
-    def change(self, node: Node, rng: Random) -> None:
-        register = rng.choice([*SETTINGS, *INDEXES, "users"])
+    def change(self, node: Node, rng: Random, registers: Sequence[str] = (*SETTINGS, *INDEXES, "users")) -> None:
+        register = rng.choice(registers)
         write = _Write(None if register != "users" and rng.random() < 0.3 else next(self._values), self._now_s)
         self._writes[register].append(write)
         try:
@@ -63,6 +79,14 @@ class CatalogChanges:
             pass
         else:
             write.end_s, self._version = self._now_s, max(self._version, reply if isinstance(reply, int) else 0)
+
+    def is_safe_without(self, node: Node) -> bool:
+        """Return whether a majority would still have every change, if a stopped node forgot its catalog."""
+        others = [each for each in self._world.data_nodes if each is not node]
+        if not all(each.is_ready for each in others) or any(map(has_accepted_change, [node, *others])):
+            return False
+        is_changing = any(thread.name == "catalog" and not thread.is_done for thread in self._world.operator.threads)
+        return not is_changing and len(others) > 1 and {*map(read_version, others)} == {read_version(node)}
 
     @property
     def _now_s(self) -> float:
@@ -80,14 +104,26 @@ class CatalogChanges:
         return "CATALOG", "SET", "users", "\n".join(f"user {line}" for line in lines), *login
 
     def on_change(self, timeline: Timeline) -> None:
-        if "Node configuration loaded" in timeline.lines[-1] or "state changed: ok" in timeline.lines[-1]:
-            [node] = (each for each in self._world.data_nodes if each.machine is timeline.last_writer)
-            if node.server is None:
-                self._versions_at_start[node] = self._version
-            elif node.core.health.ok and node.core.health.confirmed:
-                version = node.core.myself.record.catalog.version
-                if version < self._versions_at_start.pop(node, 0):
-                    timeline.fail("stale-catalog", f"{node} serves without a change from before its start")
+        line = timeline.lines[-1]
+        if not (node := next((each for each in self._world.data_nodes if each.machine is timeline.last_writer), None)):
+            return
+        if "Node configuration loaded" in line:
+            self._versions_at_start[node] = self._version
+        elif node.server is None or not self._world.settings.is_cluster or len(node.core.nodes) == 1:
+            return
+        elif "state changed: ok" in line and node.core.health.ok and node.core.health.confirmed:
+            if read_version(node) < self._versions_at_start.pop(node, 0):
+                timeline.fail("stale-catalog", f"{node} serves without a change from before its start")
+        elif "  Catalog: " in line:
+            self._check_history(node)
+
+    def _check_history(self, node: Node) -> None:
+        assert node.data.catalog is not None
+        catalog = node.data.catalog.catalog
+        for version, change_id in enumerate(catalog.history, catalog.stamp.version - len(catalog.history) + 1):
+            chosen_id, first = self._first_learners.setdefault(version, (change_id, node))
+            if chosen_id != change_id:
+                self._world.timeline.fail("forked-catalog", f"version {version} differs on {first} and {node}")
 
     def check(self) -> None:
         """Check the registers of nodes that have settled."""

@@ -46,7 +46,11 @@ class ElectionAudit:
                 self._fail("two-leaders", f"{writer} and {node} write under the epoch {epoch.numbers}")
 
     def _check_vote(self, node: Node, candidate: Address, epoch: int) -> None:
-        if self._votes.setdefault((node.core.myself.id, epoch), candidate) != candidate:
+        # The guide to the catalog: its "file holds votes, as nodes.conf does, so do not restore an old copy".
+        if (
+            self._votes.setdefault((node.core.myself.id, epoch), candidate) != candidate
+            and epoch > node.forgotten_epoch
+        ):
             self._fail("second-vote", f"{node} votes again in epoch {epoch}")
         directory = node.machine.disk.find(DATA_DIRECTORY)
         assert isinstance(directory, Directory)

@@ -66,6 +66,30 @@ KNOWN_FAULTS = {
         r"stalled: a change of the catalog fails: .*NOQUORUM",
         r"undisturbed-catalog-change",
     ),
+    "joiner-erases-its-promise": KnownFault(
+        "A node that has just joined erases its first promise, so two first changes of the catalog can both be chosen.",
+        lambda settings: settings.is_cluster,
+        r"forked-catalog: version 1 ",
+        r"\A(?!.*(joins\n|catalog is (deleted|copied)))",
+    ),
+    "catalog-votes-are-lost-with-its-file": KnownFault(
+        "A node whose catalog is deleted or replaced keeps its ID and votes again, so a majority can lose a change.",
+        lambda settings: settings.is_cluster,
+        r"(stale|forked|wrong)-catalog: ",
+        r"\[nodes\.conf\.catalog is (deleted|copied)\]",
+    ),
+    "joiners-outvote-a-chosen-change": KnownFault(
+        "Nodes that join while a change of the catalog is chosen but not announced can help to choose another.",
+        lambda settings: settings.is_cluster,
+        r"forked-catalog: ",
+        r"Catalog: [^\n]*\n[^\n]* stop\n.* joins\n.* joins\n",
+    ),
+    "aof-parts-of-two-nodes-load": KnownFault(
+        "Nothing ties the files of an AOF together, so a node loads its own with one from another node.",
+        lambda settings: settings.has_aof,
+        r"(?!internal-error|exited|leak|unavailable|\w+-catalog)\w",
+        r" (\w+)  \[appendonly\.aof\.\d+\.\S+ is copied\]((?!is undone).)* \1  DB loaded from (incr|base) file",
+    ),
 }
 
 

@@ -47,6 +47,8 @@ class Plan:
         weights = {each: each.weight * rng.choice([0.02, 1]) + 10 * required.count(each.name) for each in usable}
         steps: list[Step] = []
         episodes = count()
+        if settings.is_cluster and rng.random() < 0.25:  # Only the first change finds the catalog as the joins left it.
+            steps.append(Step(0, next(episodes), "overtake-proposer", delay_s=0, log_lines=0, hold_s=0.1))
         while len(steps) < (SLOW_STEPS_MIN if settings.is_slow else STEPS_MIN):
             kinds = [each for each in usable if each.is_planned] if rng.random() < 0.2 else usable
             episode, size, delay_s = next(episodes), rng.choice([1, 2, 3, 5, 8, 12]), 0.0

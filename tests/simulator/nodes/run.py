@@ -20,7 +20,7 @@ from . import checks
 from .bugs import BUGS
 from .faults import FAULTS, Injection
 from .invariants import ElectionAudit, RestartAudit, SentinelAudit
-from .load import BURST_S, CREATE_INDEX, Load
+from .load import BURST_S, CREATE_INDEX, INDEX, Load
 from .losses import Losses
 from .machine.disk import Directory
 from .machine.event_loop import seed_trio
@@ -124,7 +124,8 @@ class Run:
 
     @staticmethod
     def _create_index(world: World) -> None:
-        world.list_primaries()[0].call(*CREATE_INDEX)
+        if INDEX.encode() not in (node := world.list_primaries()[0]).call("FT._LIST"):  # After a timeout it may exist.
+            node.call(*CREATE_INDEX)
 
     def _run_episode(self, episode: int, steps: Iterable[Step]) -> None:
         world, rng, first_event = self._world, self._world.create_rng(f"episode {episode}"), len(self._history.events)

@@ -125,6 +125,7 @@ class Settings:
         timeout_ms: When a silent node counts as failed.
         slow_sync_s: If not 0, the longest fsync of every node throughout the run.
         slow_round_trip_s: If not 0, the longest round trip between two nodes throughout the run.
+        has_neighbor: Whether a second cluster shares the network.
     """
 
     topology: Topology
@@ -141,6 +142,7 @@ class Settings:
     timeout_ms: int = TIMEOUT_MS
     slow_sync_s: float = 0
     slow_round_trip_s: float = 0
+    has_neighbor: bool = False
 
     @classmethod
     def choose(cls, rng: Random) -> Self:
@@ -181,7 +183,7 @@ class Settings:
             delay_s = rng.choice([*SLOW_TIMEOUTS_MS])
             sync_s, round_trip_s = rng.choice([(delay_s, 0), (0, delay_s), (delay_s, delay_s)])
             return settings.slow_down(sync_s=sync_s, round_trip_s=round_trip_s)
-        return settings
+        return replace(settings, has_neighbor=self.is_cluster and rng.random() < 1 / 8)
 
     def slow_down(self, *, sync_s: float, round_trip_s: float) -> Self:
         """Return these settings for slow machines, with all times stretched as much as the node timeout."""
@@ -225,4 +227,5 @@ class Settings:
         files = f"appendfsync {self.persistence}" if self.has_aof else f"files: {self.persistence}"
         delays = {"fsyncs": self.slow_sync_s, "round trips": self.slow_round_trip_s}
         parts = [f"{self.topology} {self.shards}x{1 + self.replicas}", "sync" if self.is_sync else "async", files]
+        parts += ["with a neighbor"] * self.has_neighbor
         return ", ".join([*parts, *(f"{name} of {delay_s} s" for name, delay_s in delays.items() if delay_s)])

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import os
+import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
+from itertools import count
+from math import inf
 from random import Random
 from typing import Any
 
@@ -14,6 +18,7 @@ from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local.sentinel import plan_group, select_settings
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.main import create_server
@@ -29,12 +34,13 @@ from .machine.event_loop import run_trio
 from .machine.network import Network
 from .machine.process import Machine, Process
 from .machine.scheduler import Scheduler
-from .settings import CLUSTER_SECRET, Settings
+from .settings import CLUSTER_SECRET, SHORT_TIMES, Settings
 from .timeline import Timeline, Violation
 
 CONFIG_FILE = "/etc/node.conf"
 DATA_DIRECTORY = "/data"
 GATEWAY_PORT = 6379
+NEIGHBOR_KEY = b"neighbor"
 RESTART_DELAY_S = 0.4
 """When the supervisor starts a node that has exited by itself."""
 RECOVERY_TIMEOUT_S = 20.0
@@ -50,6 +56,8 @@ class Node:
         server: The latest one, even after its process has ended. None while it is being built.
         may_exit: Whether a fault excuses an exit with an error.
         is_supervised: Whether it starts again after it has exited by itself.
+        ready_s: When it last began to serve.
+        forgotten_epoch: The last epoch in which it has cast a vote that an old file has erased.
     """
 
     process: Process
@@ -59,10 +67,12 @@ class Node:
         self.machine = world.add_machine(name)
         self.machine.delay_s = world.settings.slow_round_trip_s / 4  # Both ends add it, in both directions.
         self.machine.disk.sync_s = world.settings.slow_sync_s or self.machine.disk.sync_s
-        self.address = Address(self.machine.ip, 7000 + len(world.nodes))
+        self.address = Address(self.machine.ip, next(world.ports))
         self.server: Server | None = None
         self.is_running = self.is_ready = self.may_exit = False
         self.is_supervised = True
+        self.ready_s = -inf
+        self.forgotten_epoch = 0
         self._world = world
         self.arguments = [*arguments]
         world.nodes.append(self)
@@ -97,8 +107,8 @@ class Node:
         disk.sync_all()
 
     def start(self) -> None:
-        """Turn the machine on and start the server, unless it is running."""
-        if not self.is_running:
+        """Turn the machine on and start the server, unless it is running or has been retired."""
+        if not self.is_running and self in self._world.nodes:
             self.is_running = self.machine.is_on = True
             for name, file in self.machine.disk.root.walk():
                 if isinstance(file, File) and file.has_lost_page:
@@ -116,11 +126,32 @@ class Node:
             if isinstance(server, SentinelServer):
                 for name, duration_ms in self._world.settings.sentinel.timing.items():
                     server.sentinel.context.timing.set(name, str(duration_ms))
-            status = run_trio(process, partial(server.run, partial(setattr, self, "is_ready", True)))
+            status = run_trio(process, partial(server.run, self._on_ready))
         except (ConfigFileError, ListenError, LoadError) as error:
             self._world.timeline.note(self.name, str(error))
             status = 1
         process.exit(status)
+
+    def _on_ready(self) -> None:
+        self.is_ready, self.ready_s = True, self._world.scheduler.now_s
+
+    def move_to(self, address: Address) -> None:
+        """Give a stopped node another address."""
+        self.address, self.machine.ip = address, address.host
+        self._world.network.machines[address.host] = self.machine
+        self.arguments = ["--bind", address.host, "--port", str(address.port)]
+
+    def interrupt_when(self, condition: Callable[[], object], action: Callable[[], None]) -> None:
+        """Kill or freeze the process just before its first send or disk operation at which a condition holds."""
+        process = self.process
+
+        def check() -> None:
+            if self.is_ready and condition():
+                process.before_output = None
+                action()
+                process.sleep(0)
+
+        process.before_output = check
 
     def on_change(self, process: Process) -> None:
         """Handle the end of the process."""
@@ -135,19 +166,27 @@ class Node:
         if status >= 0 and self.is_supervised:
             world.scheduler.call_later(RESTART_DELAY_S, lambda: self.start() if self.process is process else None)
 
-    def call(self, *args: Any, timeout_ms: float | None = None) -> Any:
+    def call(self, *args: Any, timeout_ms: float | None = None, access: Access | None = None) -> Any:
         """Run a command on a new connection, or raise OperatorError."""
-        with AdminConnection(self.address, self._world.access) as connection:
+        with AdminConnection(self.address, access or self._world.access) as connection:
             return connection.call(*args, timeout_ms=timeout_ms)
 
 
 class World:
-    """Everything that runs. `operator` is the process of the tools and the checks, which no fault touches."""
+    """Everything that runs. `operator` is the process of the tools and the checks, which no fault touches.
+
+    Attributes:
+        data_nodes: The servers with data. In a cluster, those that are members or are being invited.
+        neighbors: The nodes of a second cluster. They have another password, which keeps the clients out.
+    """
 
     def __init__(self, seed: int, settings: Settings) -> None:
         self.seed = seed
         self.settings = settings
         self.access = Access(password=settings.password, timeout_ms=2 * settings.timeout_ms)
+        self.neighbor_access = replace(self.access, password="neighbor")
+        self.ports = count(7000)
+        self.is_changing_members = False
         self.scheduler = Scheduler()
         self.timeline = Timeline(self.scheduler)
         self.network = Network(self.scheduler, self.create_rng("network"))
@@ -161,6 +200,7 @@ class World:
         sentinels = settings.sentinel.count if settings.topology == "sentinel" else 0
         self.sentinels = [Node(self, f"s{index}", "--sentinel") for index in range(sentinels)]
         self.relays = [Node(self, "relay")] if settings.is_cluster and seed % 5 == 0 else []
+        self.neighbors = [Node(self, f"other{index}") for index in range(2 * settings.has_neighbor)]
         self.applications = [Process(self.add_machine(f"app{index}")) for index in range(2)]
         self.operator = Process(Machine(self.network, "admin", "10.0.1.1", self.create_rng("admin")))
         for process in (*self.applications, self.operator):
@@ -202,8 +242,8 @@ class World:
 
     def _note_epochs_since(self, epoch: int) -> None:
         """Show whether ballots have been failing, which most of them do not log."""
-        if (count := self._find_current_epoch() - epoch) > 0:
-            self.timeline.note("", f"[{count} epochs were used up meanwhile]")
+        if (used := self._find_current_epoch() - epoch) > 0:
+            self.timeline.note("", f"[{used} epochs were used up meanwhile]")
 
     # Deployment
 
@@ -211,7 +251,9 @@ class World:
         """Install and start all nodes, and tell them their roles."""
         settings = self.settings
         for node in self.data_nodes:
-            node.install(*settings.directives.items(), ("enable-debug-command", "yes"), *self._list_role(node))
+            self._install_data_node(node)
+        for node in self.neighbors:
+            self._install_neighbor(node)
         for node in self.relays:
             seeds = " ".join(f"{self.host_of(each)}:{each.address.port}" for each in self.data_nodes)
             node.install(("gateway-nodes", seeds), ("gateway-port", GATEWAY_PORT), ("tcp-keepalive", 2))
@@ -222,6 +264,43 @@ class World:
         self.wait_until("unavailable", self.find_stopped, 0.002)
         if settings.is_cluster:
             self._form_cluster()
+        if self.neighbors:
+            self._form_neighbor()
+
+    def create_data_node(self) -> Node:
+        """Install a new machine, which is not a member yet."""
+        self._install_data_node(node := Node(self, f"n{len(self.machines)}"))
+        return node
+
+    def retire(self, node: Node) -> None:
+        """Stop a former member for good."""
+        self.timeline.note("", f"[{node} has left]")
+        self.data_nodes.remove(node)
+        self.nodes.remove(node)
+        node.process.terminate(signal.SIGKILL)
+
+    def _install_data_node(self, node: Node) -> None:
+        node.install(*self.settings.directives.items(), ("enable-debug-command", "yes"), *self._list_role(node))
+
+    def _install_neighbor(self, node: Node) -> None:
+        names = "cluster-secret", "cluster-allow-insecure-bus", "cluster-databases", "cluster-unsharded-databases"
+        shared = {name: self.settings.directives[name] for name in (*names, "databases", *SHORT_TIMES)}
+        own = {"cluster-enabled": "yes", "appendonly": "yes", "appendfsync": "always", "hz": 1}
+        node.install(*(shared | own).items(), ("requirepass", self.neighbor_access.password))
+
+    def _form_neighbor(self) -> None:
+        """Form a cluster of two primaries, with one key and one change of its catalog."""
+        (first, second), access = self.neighbors, self.neighbor_access
+        for epoch, (node, bounds) in enumerate(zip(self.neighbors, allocate_slots(2), strict=True), start=100):
+            node.call("CLUSTER", "ADDSLOTSRANGE", *bounds, access=access)
+            node.call("CLUSTER", "SET-CONFIG-EPOCH", epoch, access=access)  # Its claims would win.
+        first.call("CLUSTER", "MEET", second.address.host, second.address.port, access=access)
+        self.wait_until(
+            "unavailable", lambda: next((f"{n} is down" for n in self.neighbors if not n.core.health.ok), None)
+        )
+        first.call("CATALOG", "SET", "slowlog-max-len", 2_000_000, access=access)
+        owner = first if first.data.cluster.owns_all([key_slot(NEIGHBOR_KEY)]) else second
+        owner.call("SET", NEIGHBOR_KEY, 1, access=access)
 
     def host_of(self, node: Node) -> str:
         return node.name if self.settings.uses_hostnames and not self.sentinels else node.machine.ip

@@ -1,6 +1,19 @@
 """The faults and the operator's actions. Importing a module registers its faults."""
 
-from . import machines, operations, planner, progress, sentinel
+from . import machines, majorities, membership, neighbor, operations, planner, progress, sentinel, state_files
 from .injection import FAULTS, Fault, Injection
 
-__all__ = ["FAULTS", "Fault", "Injection", "machines", "operations", "planner", "progress", "sentinel"]
+__all__ = [
+    "FAULTS",
+    "Fault",
+    "Injection",
+    "machines",
+    "majorities",
+    "membership",
+    "neighbor",
+    "operations",
+    "planner",
+    "progress",
+    "sentinel",
+    "state_files",
+]

@@ -117,7 +117,7 @@ def move_replica(run: Injection) -> None:
     replica.call("CLUSTER", "REPLICATE", primary.core.myself.id)
 
 
-@fault(2, is_planned=True, runs_alone=True, applies=_can_spare_a_replica)
+@fault(2, is_planned=True, runs_alone=True, applies=lambda each: _can_spare_a_replica(each) and not each.has_neighbor)
 def rejoin(run: Injection) -> Steps:
     """Run `del-node` and `add-node` on a replica. The catalog changes meanwhile, and another replica may be down."""
     world = run.world

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import count, pairwise, takewhile
 from math import inf
@@ -107,6 +108,7 @@ class Disk:
         failure_rate: The probability that an operation fails with EIO.
         sync_s: The longest time that a sync takes.
         page_bytes: The unit in which unsynced data is lost.
+        overwritten: For each path, the contents that a rename has replaced, oldest first.
     """
 
     def __init__(self, rng: Random, unix_s: Callable[[], float]) -> None:
@@ -117,6 +119,7 @@ class Disk:
         self.failure_rate = 0.0
         self.has_failed = False
         self.page_bytes = PAGE_BYTES
+        self.overwritten = defaultdict[str, list[bytes]](list)
         self.sync_s = rng.choice([0.0002, 0.003])
 
     def maybe_fail(self) -> None:
@@ -165,8 +168,9 @@ class Disk:
 
     def rename(self, source: str, target: str) -> None:
         inode, (old_parent, old_name), (parent, name) = self.find(source), self.split(source), self.split(target)
-        if name in parent.entries:
-            self.free_bytes += parent.entries[name].stat().st_size
+        if isinstance(replaced := parent.entries.get(name), File):
+            self.free_bytes += len(replaced.data)
+            self.overwritten[target].append(bytes(replaced.data))
         if parent is old_parent:
             parent.change({old_name: None, name: inode})
         else:

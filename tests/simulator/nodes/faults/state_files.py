@@ -1,0 +1,212 @@
+"""A node restarts with one file deleted, out of date or copied from another node. The operator follows the guides."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import deepcopy
+
+from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
+
+from ..machine.disk import Directory, Disk, File
+from ..timeline import Violation
+from ..world import CONFIG_FILE, DATA_DIRECTORY, Node
+from .injection import Injection, Steps, fault
+from .membership import add, can_empty_a_node, changing_members, remove
+from .planner import wipe
+
+NODES_FILE = f"{DATA_DIRECTORY}/nodes.conf"
+CATALOG_FILE = f"{NODES_FILE}.catalog"
+AOF_DIRECTORY = f"{DATA_DIRECTORY}/appendonlydir"
+
+
+def read_file(disk: Disk, path: str) -> bytes | None:
+    try:
+        file = disk.find(path)
+    except FileNotFoundError:
+        return None
+    assert isinstance(file, File)
+    return bytes(file.data)
+
+
+def put_file(disk: Disk, path: str, content: bytes | None) -> None:
+    """Replace a file durably, or delete it if `content` is None."""
+    directory, name = disk.split(path)
+    file = File(disk.unix_s())
+    file.data += content or b""
+    directory.change({name: None if content is None else file})
+    disk.sync_all()
+
+
+def _stop_one(run: Injection, nodes: Sequence[Node]) -> Node:
+    """Turn off a node that serves, and whose files no other fault is working on."""
+    node = run.hit_one([each for each in nodes if each.is_ready and not each.may_exit])
+    node.machine.cut_power()
+    return node
+
+
+def _replace(run: Injection, node: Node, path: str, versions: dict[str, Sequence[bytes | None]]) -> None:
+    """Give a stopped node one of these versions of a file, whose keys say what they are."""
+    original = read_file(node.machine.disk, path)
+    choices = {text: found for text, each in versions.items() if (found := [it for it in each if it != original])}
+    if choices:
+        text = run.rng.choice([*choices])
+        run.world.timeline.note(node.name, f"[{path.rpartition('/')[2]} is {text}]")
+        put_file(node.machine.disk, path, run.rng.choice(choices[text]))
+
+
+def _list_copies(run: Injection, path: str) -> list[bytes]:
+    return [*filter(None, (read_file(each.machine.disk, path) for each in run.world.data_nodes))]
+
+
+# Data files
+
+
+def _list_data_files(disk: Disk) -> list[str]:
+    paths = [f"{DATA_DIRECTORY}/dump.rdb"]
+    paths += [f"{AOF_DIRECTORY}/{name}" for name, _ in disk.root.walk() if name.startswith("appendonly.aof.")]
+    return [path for path in paths if not path.endswith(".lock") and read_file(disk, path)]
+
+
+@fault(1.5, applies=lambda settings: settings.persistence != "none")
+def wrong_data_file(run: Injection) -> Steps:
+    """Replace the snapshot or one file of the AOF. If the node rejects the result, the operator puts the file back."""
+    node = _stop_one(run, run.world.data_nodes)
+    disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
+    if not (paths := _list_data_files(disk)):
+        node.start()
+        return
+    path = run.rng.choice(paths)
+    original = read_file(disk, path)
+    _replace(run, node, path, {"deleted": [None], "old": disk.overwritten[path], "copied": _list_copies(run, path)})
+    wrong, node.may_exit = read_file(disk, path), True
+    run.losses.on_disk_replaced(node, 0)
+    node.start()
+    yield
+    is_rejected = node.ready_s < stopped_s or (node.is_ready and node.data.state.is_damaged)
+    if is_rejected and node in run.world.nodes and read_file(disk, path) == wrong:
+        run.hit(node, detail="is undone")
+        node.machine.cut_power()
+        put_file(disk, path, original)
+    node.start()
+
+
+# The catalog
+
+
+def replace_catalog(run: Injection, node: Node) -> None:
+    """Delete a stopped node's catalog, or replace it.
+
+    The guide recommends a copy from another node. It says that a majority which relies on an old file can lose a
+    change. So the file is old only if the other members are a majority that has all changes, and none is under way.
+    """
+    world, disk = run.world, node.machine.disk
+    versions: dict[str, Sequence[bytes | None]] = {"deleted": [None], "copied": _list_copies(run, CATALOG_FILE)}
+    if not world.is_changing_members and run.load.catalog.is_safe_without(node):
+        versions["old"] = disk.overwritten[CATALOG_FILE]
+    _replace(run, node, CATALOG_FILE, versions)
+
+
+@fault(applies=lambda settings: settings.is_cluster)
+def wrong_catalog_file(run: Injection) -> Steps:
+    node = _stop_one(run, [each for each in run.world.data_nodes if read_file(each.machine.disk, CATALOG_FILE)])
+    replace_catalog(run, node)
+    yield
+    node.start()
+
+
+# nodes.conf
+
+
+def _parse(content: bytes | None) -> SavedState:
+    assert content is not None
+    return load(content.decode())
+
+
+@fault(applies=lambda settings: settings.is_cluster)
+def old_nodes_conf(run: Injection) -> Steps:
+    """Restore an earlier nodes.conf. It is not from before the node joined, because a node would trust that one."""
+    node = _stop_one(run, run.world.data_nodes)
+    disk = node.machine.disk
+    current = _parse(read_file(disk, NODES_FILE))
+    earlier = {content: _parse(content) for content in disk.overwritten[NODES_FILE][-30:]}
+    usable = [content for content, each in earlier.items() if each.my_id == current.my_id and len(each.records) > 2]
+    _replace(run, node, NODES_FILE, {"old": usable if len(current.records) > 2 else []})
+    if _parse(read_file(disk, NODES_FILE)).last_vote_epoch < current.last_vote_epoch:
+        node.forgotten_epoch = max(node.forgotten_epoch, current.last_vote_epoch)
+    yield
+    node.start()
+
+
+def start_as_duplicate(run: Injection, originals: Sequence[Node]) -> Steps:
+    """Start a member with the nodes.conf of a running node, which it must refuse."""
+    world, node = run.world, _stop_one(run, run.world.data_nodes)
+    disk, stopped_s = node.machine.disk, world.scheduler.now_s
+    own, original = read_file(disk, NODES_FILE), run.choose(originals)
+    _replace(run, node, NODES_FILE, {f"that of {original}": [read_file(original.machine.disk, NODES_FILE)]})
+    node.may_exit = True
+    node.start()
+    process = node.process
+    world.wait_until("unavailable", lambda: f"{node} starts" if process.is_alive and not node.is_ready else None)
+    yield
+    if node.ready_s > stopped_s:
+        raise Violation("duplicate-runs", f"{node} has started with the ID of {original}")
+    node.machine.cut_power()
+    put_file(disk, NODES_FILE, own)
+    node.start()
+
+
+@fault(runs_alone=True, applies=lambda settings: settings.is_cluster and not settings.is_slow)
+def copied_nodes_conf(run: Injection) -> Steps:
+    """This runs alone, because "a duplicate is recognized only if the original answers within 2 seconds"."""
+    return start_as_duplicate(run, run.world.data_nodes)
+
+
+@fault(applies=lambda settings: can_empty_a_node(settings) and settings.replicas)
+def lost_nodes_conf(run: Injection) -> Steps:
+    """Start a node without its identity, remove its old ID and add it again.
+
+    If `del-node` refuses because the shard needs the node's data, the operator restores its directory.
+    """
+    world = run.world
+    with changing_members(run):
+        node = _stop_one(run, world.data_nodes)
+        disk, node.may_exit = node.machine.disk, True
+        directory, node_id = disk.find(DATA_DIRECTORY), _parse(read_file(disk, NODES_FILE)).my_id
+        assert isinstance(directory, Directory)
+        backup = deepcopy(directory.entries)
+        _replace(run, node, NODES_FILE, {"deleted": [None]})
+        # As in Redis, a new node claims the slots of the keys that it loads. Only full coverage keeps clients away.
+        if world.settings.directives["cluster-require-full-coverage"] == "no":
+            wipe(node)
+        run.losses.on_disk_replaced(node, 0)
+        world.data_nodes.remove(node)
+        node.start()
+        yield
+        members = [*world.data_nodes]
+        is_removed = remove(world, node_id, members)
+        wipe(node)
+        if is_removed:
+            node.start()
+            add(world, node, members)
+        else:
+            run.hit(node, detail="is undone")
+            directory.change({**backup})
+            disk.sync_all()
+            world.data_nodes.append(node)
+            node.start()
+
+
+# sentinel.conf
+
+
+@fault(2, runs_alone=True, applies=lambda settings: settings.topology == "sentinel")
+def old_sentinel_conf(run: Injection) -> Steps:
+    """Restore an earlier sentinel.conf, or replace a lost one with the first, which has no ID.
+
+    This runs alone, because a Sentinel that forgets its vote during an election can vote again.
+    """
+    node = _stop_one(run, run.world.sentinels)
+    earlier = node.machine.disk.overwritten[CONFIG_FILE]
+    _replace(run, node, CONFIG_FILE, {"installed again": earlier[:1], "old": earlier[1:]})
+    yield
+    node.start()
