@@ -55,8 +55,9 @@ class CatalogChanges:
     It also checks that each version has one content, as soon as a member learns it.
     """
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, *, with_indexes: bool = True) -> None:
         self._world = world
+        self._registers = [*SETTINGS, *INDEXES * with_indexes, "users"]
         self._values = count(FIRST_VALUE)
         self._writes = defaultdict[str, list[_Write]](lambda: [_Write(None, 0, 0)])
         self._version = 0
@@ -66,8 +67,8 @@ class CatalogChanges:
         """For each version, the ID of its change, and the first node that had it."""
         world.timeline.watchers[self] = None
 
-    def change(self, node: Node, rng: Random, registers: Sequence[str] = (*SETTINGS, *INDEXES, "users")) -> None:
-        register = rng.choice(registers)
+    def change(self, node: Node, rng: Random, registers: Sequence[str] = ()) -> None:
+        register = rng.choice(registers or self._registers)
         write = _Write(None if register != "users" and rng.random() < 0.3 else next(self._values), self._now_s)
         self._writes[register].append(write)
         try:

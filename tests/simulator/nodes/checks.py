@@ -11,18 +11,23 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
+from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
+from pyredis_cluster.node.storage.types.list.value import List
+from pyredis_cluster.node.storage.types.packed import kind_of
+from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 from pyredis_cluster.resharding.fix import fix_slots
 
 from .load import SEARCH
 from .machine.descriptors import PipeReader, PipeWriter
-from .machine.disk import OpenFile
+from .machine.disk import Directory, File, OpenFile
 from .machine.network import StreamSocket
 from .sessions import DATABASE
 from .timeline import Violation
-from .world import Node, World
+from .world import DATA_DIRECTORY, Node, World
 
+MANIFEST = "appendonly.aof.manifest"
 PIPE_ENDS_MAX = 4
 """The reactor and the heartbeat each have a pipe."""
 
@@ -49,6 +54,18 @@ def fix_open_slots(world: World) -> None:
         fix_slots(topology, plan_repairs(topology), True, lambda _: None)
 
 
+def _is_blocked_in_vain(node: Node, client: Client) -> bool:
+    """Return whether a client waits for keys that this node cannot serve, or for elements that are already there."""
+    data, blocked = node.data, client.blocked
+    if blocked is None or blocked.kind != "keys" or not blocked.keys or not blocked.command.is_write:
+        return False
+    slot = blocked.database.slot_of(blocked.keys[0])
+    if data.state.is_replica or (data.config.cluster_enabled and not data.cluster.is_ours(slot)):
+        return True
+    values = (blocked.database.get_raw(key) for key in blocked.keys)
+    return blocked.value_type in (List, SortedSet) and blocked.value_type in map(kind_of, values)
+
+
 def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]:
     data, aof = node.data, node.data.append_only
     problems = {
@@ -60,6 +77,7 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
         "cannot save": data.persistence.rejects_writes,
         "is paused": data.blocking.pauses.active,
         "runs a script": data.scripting.running,
+        "keeps a client blocked in vain": any(_is_blocked_in_vain(node, client) for client in data.blocking.clients),
     }
     if data.config.cluster_enabled:
         core, sync_set = node.core, node.core.durability.set_of(node.core.myself)
@@ -94,6 +112,20 @@ def find_lag(world: World) -> str | None:
                 return f"{node} is at offset {node.data.journal.offset}, not {members[0].data.journal.offset}"
             if node.data.reactor.is_working or node.data.append_only.unwritten_bytes:
                 return f"{node} is busy"
+    return None
+
+
+def find_unsynced(world: World) -> str | None:
+    """Require that a power cut would change neither the AOF's manifest nor a file that it lists."""
+    for node in world.data_nodes:
+        directory = node.machine.disk.find(f"{DATA_DIRECTORY}/appendonlydir")
+        assert isinstance(directory, Directory)
+        manifest = directory.entries[MANIFEST]
+        assert isinstance(manifest, File)
+        for name in [MANIFEST, *re.findall(r"^file (\S+) .* type [bi]", manifest.data.decode(), re.MULTILINE)]:
+            file = directory.synced_entries.get(name)
+            if not isinstance(file, File) or file is not directory.entries[name] or file.synced != file.data:
+                return f"{node} has not synced {name}"
     return None
 
 

@@ -30,15 +30,19 @@ _DIRECTIVES: dict[str, list[object]] = {
     "maxmemory": [0, "1gb"],
     "maxmemory-policy": ["noeviction", "volatile-random", "volatile-lru"],
     "hash-max-listpack-entries": [2, 128],
+    "list-max-listpack-size": [2, -2],
     "repl-backlog-size": [1, "1mb"],
     "repl-diskless-load": ["disabled", "on-empty-db", "swapdb"],
     "repl-diskless-sync": ["yes", "no"],
+    "set-max-intset-entries": [2, 512],
+    "set-max-listpack-entries": [3, 128],
+    "stream-node-max-entries": [2, 100],
     "zset-max-listpack-entries": [2, 128],
 }
 _COMMON_DIRECTIVES = {
     "cluster-allow-insecure-bus": "yes",
-    "cluster-databases": 2,
-    "databases": 2,
+    "cluster-databases": 3,
+    "databases": 3,
     "user": f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all",
 }
 SHORT_TIMES = {
@@ -82,6 +86,7 @@ _SMALL_LIMITS = {
     "persistence.rdb.load.READ_BYTES": 500,
     "persistence.rdb.writer.CHUNK_BYTES": 500,
     "replication.full_sync.PIPE_READ_BYTES": 500,
+    "replication.leadership.DEADLINE_MS": 3 * TIMEOUT_MS,
     "replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100,
     "replication.replica_link.STREAM_OUTPUT_HIGH_BYTES": 100,
     "storage.journal.backlog.BLOCK_MIN_BYTES": 256,
@@ -148,7 +153,7 @@ class Settings:
     def choose(cls, rng: Random) -> Self:
         topologies: list[Topology] = ["cluster", "sentinel", "standalone"]
         modes: list[Persistence] = ["none", "rdb", "no", "everysec", "always"]
-        [topology] = rng.choices(topologies, [7, 1, 2])
+        [topology] = rng.choices(topologies, [6, 2.5, 1.5])
         shards, replicas = rng.choice(
             {
                 "cluster": [(1, 2), (2, 1), (2, 1), (2, 1), (2, 2), (3, 0), (3, 1)],
@@ -193,6 +198,7 @@ class Settings:
         return replace(
             self,
             directives=self.directives | times | {"hz": 2},
+            limits={name: value for name, value in self.limits.items() if "DEADLINE" not in name},
             sentinel=self.sentinel.slow_down(factor),
             timeout_ms=timeout_ms,
             slow_sync_s=sync_s,

@@ -34,7 +34,6 @@ def changing_members(run: Injection) -> Iterator[None]:
     if world.is_changing_members:
         raise OperatorError("the members are being changed")
     world.is_changing_members = True
-    run.losses.on_regrouping()
     try:
         yield
     finally:
@@ -98,7 +97,6 @@ def joining(run: Injection, count: int) -> Iterator[list[Node]]:
     world, members = run.world, [*run.world.data_nodes]
     nodes = [world.create_data_node() for _ in range(count)]
     for node in nodes:
-        run.losses.saved_s[node] = 0
         run.hit(node, detail="joins")
         node.start()
     threads = [world.operator.spawn("add-node", partial(add, world, node, members)) for node in nodes]

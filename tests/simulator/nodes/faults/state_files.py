@@ -79,7 +79,7 @@ def wrong_data_file(run: Injection) -> Steps:
     original = read_file(disk, path)
     _replace(run, node, path, {"deleted": [None], "old": disk.overwritten[path], "copied": _list_copies(run, path)})
     wrong, node.may_exit = read_file(disk, path), True
-    run.losses.on_disk_replaced(node, 0)
+    run.truth.on_files_changed(node)
     node.start()
     yield
     is_rejected = node.ready_s < stopped_s or (node.is_ready and node.data.state.is_damaged)
@@ -178,7 +178,7 @@ def lost_nodes_conf(run: Injection) -> Steps:
         # As in Redis, a new node claims the slots of the keys that it loads. Only full coverage keeps clients away.
         if world.settings.directives["cluster-require-full-coverage"] == "no":
             wipe(node)
-        run.losses.on_disk_replaced(node, 0)
+        run.truth.on_files_changed(node)
         world.data_nodes.remove(node)
         node.start()
         yield

@@ -1,0 +1,235 @@
+"""Follow every copy through a run, and fail as soon as one holds, loads or serves what it must not."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from math import inf
+
+from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
+from pyredis_cluster.node.execution.command import Command
+
+from ..machine.process import MEMORY_BYTES
+from ..world import Node, World
+from .contents import compare, describe_changes
+from .copies import Copy, Promise, Shard
+from .disks import Disks
+from .history import ROOT, Version, Versions
+from .keys import Keys
+from .probes import Probes
+from .replies import Replies
+from .rules import choose_rules
+
+
+class Truth:
+    """The ground truth of a run. Create it before the nodes start.
+
+    Attributes:
+        has_rewound: Whether any shard has lost a write.
+    """
+
+    def __init__(self, world: World) -> None:
+        self.has_rewound = False
+        self._world = world
+        self._scheduler = world.scheduler
+        self._fail = world.timeline.fail
+        self._shards = defaultdict[str, Shard](Shard)
+        self._latest: dict[Node, Copy] = {}
+        self._by_process: dict[object, Copy] = {}
+        self._versions = Versions()
+        self._keys = Keys(world.timeline, self._versions)
+        self._disks = Disks(world, self._by_process)
+        self.replies = Replies(world)
+        self.rules = choose_rules(world, self._latest)
+        world.on_exit.append(self._on_exit)
+        Probes(self)
+
+    # Processes
+
+    def find_running_copy(self) -> Copy | None:
+        """Return the copy of the process that is running now, if that is a data node which has loaded its files."""
+        process = self._scheduler.current.owner
+        if process not in self._by_process:
+            for node in self._world.data_nodes:
+                if node.is_ready and node.process is process:
+                    self._add_copy(node)
+        return self._by_process.get(process)
+
+    def _add_copy(self, node: Node) -> None:
+        previous, shard = self._latest.get(node), self._shards[self.rules.find_shard_id(node.data)]
+        copy = Copy(node, previous.promise if previous else Promise(), shard, self._scheduler.now_s)
+        self._latest[node] = self._by_process[node.process] = copy
+        self._join(copy, shard)
+        self._identify(copy)
+        if previous is not None:
+            self._disks.check_loaded(copy, previous)
+
+    def _join(self, copy: Copy, shard: Shard) -> None:
+        for each in self._shards.values():
+            each.members.pop(copy.node, None)
+        shard.members[copy.node], copy.shard, copy.has_followed = copy, shard, False
+
+    def _on_exit(self, node: Node, status: int) -> None:
+        if (copy := self._by_process.get(node.process)) is not None:
+            self._observe_replies(copy)
+            if status == 0:
+                self._disks.on_shutdown(copy)
+
+    def on_saved(self, node: Node) -> None:
+        """Record that an idle node has all its data on disk."""
+        self._disks.on_saved(self._latest[node])
+
+    def on_files_changed(self, node: Node) -> None:
+        """Record that a fault has deleted, damaged or replaced data files, so that the node may load any version."""
+        if copy := self._latest.get(node):
+            copy.promise.lower_to(ROOT)
+
+    # Memory
+
+    def observe(self, copy: Copy, command: Command | None = None) -> None:
+        """Take in what has happened on a node since the last look, unless it is in the middle of a command."""
+        if not copy.depth and copy.is_loaded:
+            self.observe_data(copy, command)
+            self._observe_role(copy)
+            self._observe_replies(copy)
+
+    def observe_data(self, copy: Copy, command: Command | None = None) -> None:
+        """Take in a change of the content, which a client's `command` may have made."""
+        if copy.depth or not copy.is_loaded:
+            return
+        was_primary, copy.is_primary = copy.is_primary, not copy.data.state.is_replica
+        copy.has_lacked_memory |= copy.node.machine.used_memory_bytes > MEMORY_BYTES
+        self._versions.now_ms = max(self._versions.now_ms, copy.data.clock.unix_ms)
+        before, copy.content = copy.content, copy.reader.read()
+        if copy.content is before or copy.content == before:
+            return
+        if was_primary and copy.is_primary:
+            self._extend(copy, command)
+            return
+        self._identify(copy)
+        if not copy.may_include(copy.promise.after_crash):
+            copy.promise.lower_to(copy.lowest)
+
+    def _identify(self, copy: Copy) -> None:
+        """Find the version of a replica, or of a node that has just started."""
+        if found := self._versions.find(copy.content):
+            copy.candidates = found
+        else:
+            self._fail("diverged", f"no primary ever had the data of {copy}: {self._versions.explain(copy.content)}")
+
+    def _extend(self, copy: Copy, command: Command | None) -> None:
+        """Record a primary's change. It joins the shard's history only if that primary is the leader."""
+        shard, parent = copy.shard, copy.settle()
+        version = self._versions.add(parent, copy.content, time_s=self._scheduler.now_s, writer=copy.node.name)
+        copy.candidates = [version]
+        if shard.leader is copy and shard.history.head is parent:
+            shard.history.move_to(version)
+        self._keys.on_version(copy, version, command)
+
+    # Replies
+
+    def on_command(self, copy: Copy, client: Client, command: Command, reply: bytes) -> None:
+        """Take in the effect of a command, whose reply has not been added to the client's output yet."""
+        if client.flags & CLIENT_TRUSTED:
+            self.observe(copy)
+            return
+        before = copy.content
+        self.observe(copy, command if command.may_write or command.name == "exec" else None)
+        if copy.content is not before and command.is_write:
+            copy.last_writes[client] = copy.settle()
+        self.on_reply(copy, client, command, reply)
+
+    def on_reply(self, copy: Copy, client: Client, command: Command, reply: bytes) -> None:
+        is_answer = reply[:1] not in (b"", b"-") and client.connection is not None and client.frontend is None
+        if not (is_answer and copy.is_primary and copy.is_loaded):
+            return
+        if command.name in ("wait", "waitaof"):
+            counts = [*map(int, re.findall(rb":(\d+)", reply))]
+            others = [each for each in self._by_process.values() if each.node is not copy.node]
+            self.replies.check_wait(copy, client, command.name, counts, others)
+        elif command.is_write or command.reads_keys or command.name == "exec":
+            copy.add_reply(client, copy.settle(), self._scheduler.now_s)
+
+    def _observe_replies(self, copy: Copy) -> None:
+        for reply in copy.take_sent_replies():
+            if self.replies.is_overdue(copy, reply) and copy.term and not copy.shard.has_leader:
+                self._take_over(copy)  # Its successor has died before any other node heard of it.
+            reply.version.acknowledge()
+            self._disks.on_acknowledged(copy, reply.version)
+            self.replies.check(copy, reply)
+
+    # Leaders
+
+    def _observe_role(self, copy: Copy) -> None:
+        data = copy.data
+        if (shard := self._shards[self.rules.find_shard_id(data)]) is not copy.shard:
+            self._join(copy, shard)
+        if not copy.is_primary:
+            copy.has_been_replica, copy.has_handed_over = True, False
+            copy.has_followed |= data.replication.link_up
+        if (term := self.rules.find_term(copy) if copy.is_primary else None) != copy.term:
+            copy.term = term
+            if term is not None and (term >= shard.term or not shard.has_leader):
+                self._take_over(copy)
+            elif term is not None:
+                copy.deposed_s = min(copy.deposed_s, self._scheduler.now_s)
+        if shard.leader is copy and term is not None and data.config.cluster_enabled:
+            shard.sync_set = data.cluster.core.leadership.chosen or shard.sync_set
+            for slot, source in self._keys.take_slots(copy):
+                assert source.leader is not None
+                self._observe_replies(source.leader)
+                self._keys.check(slot, copy)
+                self._disks.on_handoff(slot, source.leader, copy)
+
+    def _take_over(self, copy: Copy) -> None:
+        """Check that a new leader is as good as any copy that could have been chosen, and drop what it lacks."""
+        shard, old, version = copy.shard, copy.shard.leader, copy.settle()
+        history, shard.term, copy.deposed_s = shard.history, max(shard.term, copy.term or ()), inf
+        if old is copy and version is history.head:
+            return
+        if old is not None and old is not copy:
+            self._observe_replies(old)
+        kept, acknowledged = history.share_of(version), history.acknowledged
+        claims = [*self.rules.list_claims(shard, copy, version)]
+        for claim in claims:
+            required = min(history.at_least(claim.candidates), acknowledged, key=lambda each: each.depth)
+            if kept.depth < required.depth:
+                lost = describe_changes(compare(required.content, version.content))
+                text = f"{copy} takes over with {version}, although {claim.copy} had {required}"
+                self._fail("lost-write", f'{text}\n{lost}\nThe documentation says: "{claim.reason}"')
+        if old is not None:
+            old.deposed_s = self._scheduler.now_s
+            old.has_handed_over = any(claim.is_handover for claim in claims)
+        shard.leader, copy.deposed_s, copy.has_handed_over = copy, inf, False
+        if version is not history.head:
+            self._rewind(shard, version)
+        if copy.content != version.content:
+            self._extend(copy, None)
+
+    def _rewind(self, shard: Shard, version: Version) -> None:
+        """Replace the end of a history, perhaps with writes that an earlier leader had dropped."""
+        history = shard.history
+        kept, head = history.share_of(version), history.head
+        self._world.timeline.note("", f"[{shard.leader} leads with {version}, in place of {head}]")
+        if kept.depth < history.acknowledged.depth or (version is not kept and not self._world.settings.is_sync):
+            self.replies.on_lost([*head.since(kept), *version.since(kept)])
+        self._keys.on_rewind(shard, compare(head.content, version.content))
+        history.move_to(version)
+        self.has_rewound = True
+
+    # The end of an episode
+
+    def check(self) -> None:
+        """Read all keys of all nodes again, and compare them with the truth. The nodes must have settled."""
+        for node in self._world.data_nodes:
+            copy = self._latest[node]
+            copy.reader.touch_all(node.data.keyspace.databases)
+            self.observe(copy)
+        for nodes in self._world.list_shards():
+            primary, *replicas = (self._latest[node] for node in nodes)
+            self._take_over(primary)
+            self._keys.check_all(primary)
+            for replica in replicas:
+                if changes := compare(primary.content, replica.content):
+                    self._fail("diverged", f"on {replica}, unlike on {primary}, {describe_changes(changes)}")
+        self._scheduler.sleep(0)  # Raise a violation that has just been found.
