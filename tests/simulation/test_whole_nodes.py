@@ -11,6 +11,7 @@ import pytest
 from pyredis_cluster.node.host.system import Host
 
 from tests.simulator.nodes.bugs import BUGS
+from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.process import Process
 from tests.simulator.nodes.plan import Plan
 
@@ -74,6 +75,11 @@ def test_deliberate_bugs_fit_the_code() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", BUGS)
+@pytest.mark.parametrize("name", [*BUGS, *KNOWN_FAULTS])
 def test_random_seeds_find(name: str) -> None:
     simulate("0-4999", "--find", name)
+
+
+def test_each_known_fault_has_a_script() -> None:
+    scripts = (ROOT / "tests/simulation/test_known_faults.py").read_text()
+    assert {*re.findall(r'^@known\(\s*"([\w-]+)"', scripts, re.MULTILINE)} == KNOWN_FAULTS.keys()
