@@ -67,6 +67,7 @@ class Node:
         self.machine = world.add_machine(name)
         self.machine.delay_s = world.settings.slow_round_trip_s / 4  # Both ends add it, in both directions.
         self.machine.disk.sync_s = world.settings.slow_sync_s or self.machine.disk.sync_s
+        self.machine.after_power_cut.append(self._note_lost_pages)
         self.address = Address(self.machine.ip, next(world.ports))
         self.server: Server | None = None
         self.is_running = self.is_ready = self.may_exit = False
@@ -110,10 +111,6 @@ class Node:
         """Turn the machine on and start the server, unless it is running or has been retired."""
         if not self.is_running and self in self._world.nodes:
             self.is_running = self.machine.is_on = True
-            for name, file in self.machine.disk.root.walk():
-                if isinstance(file, File) and file.has_lost_page:
-                    file.has_lost_page = False
-                    self._world.timeline.note(self.name, f"[an unsynced page of {name} is lost]")
             self.server, self.process = None, Process(self.machine)
             self.process.watchers[self] = None
             self.process.spawn("main", self._main)
@@ -131,6 +128,12 @@ class Node:
             self._world.timeline.note(self.name, str(error))
             status = 1
         process.exit(status)
+
+    def _note_lost_pages(self) -> None:
+        for name, file in self.machine.disk.root.walk():
+            if isinstance(file, File) and file.has_lost_page:
+                file.has_lost_page = False
+                self._world.timeline.note(self.name, f"[an unsynced page of {name} is lost]")
 
     def _on_ready(self) -> None:
         self.is_ready, self.ready_s = True, self._world.scheduler.now_s

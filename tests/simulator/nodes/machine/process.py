@@ -58,6 +58,7 @@ class Machine:
         self.can_start_threads = self.can_fork = self.can_resolve = True
         self.disk = Disk(Random(rng.random()), lambda: self.unix_ns(network.scheduler.now_ns) / 1e9)
         self.processes: dict[int, Process] = {}
+        self.after_power_cut: list[Callable[[], None]] = []
         network.machines[ip] = network.machines[name] = self
 
     def unix_ns(self, now_ns: int) -> int:
@@ -69,6 +70,8 @@ class Machine:
         for process in [*self.processes.values()]:
             process.terminate(signal.SIGKILL)
         self.disk.root.lose_power(self.disk.rng, self.disk.page_bytes)
+        for hook in self.after_power_cut:
+            hook()
 
 
 class _Queue(Waitable):
