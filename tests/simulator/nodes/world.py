@@ -109,7 +109,7 @@ class Node:
 
     def start(self) -> None:
         """Turn the machine on and start the server, unless it is running or has been retired."""
-        if not self.is_running and self in self._world.nodes:
+        if not self.is_running and self not in self._world.retired:
             self.is_running = self.machine.is_on = True
             self.server, self.process = None, Process(self.machine)
             self.process.watchers[self] = None
@@ -198,6 +198,7 @@ class World:
         self.recovery_timeout_s = max(RECOVERY_TIMEOUT_S, RECOVERY_NODE_TIMEOUTS * settings.timeout_ms / 1000)
         self.on_exit: list[Callable[[Node, int], None]] = []
         self.nodes: list[Node] = []
+        self.retired: list[Node] = []
         self.machines: list[Machine] = []
         self.data_nodes = [Node(self, f"n{index}") for index in range(settings.shards * (1 + settings.replicas))]
         sentinels = settings.sentinel.count if settings.topology == "sentinel" else 0
@@ -280,6 +281,7 @@ class World:
         self.timeline.note("", f"[{node} has left]")
         self.data_nodes.remove(node)
         self.nodes.remove(node)
+        self.retired.append(node)
         node.process.terminate(signal.SIGKILL)
 
     def _install_data_node(self, node: Node) -> None:

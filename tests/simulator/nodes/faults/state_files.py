@@ -83,7 +83,7 @@ def wrong_data_file(run: Injection) -> Steps:
     node.start()
     yield
     is_rejected = node.ready_s < stopped_s or (node.is_ready and node.data.state.is_damaged)
-    if is_rejected and node in run.world.nodes and read_file(disk, path) == wrong:
+    if is_rejected and node not in run.world.retired and read_file(disk, path) == wrong:
         run.hit(node, detail="is undone")
         node.machine.cut_power()
         put_file(disk, path, original)

@@ -75,7 +75,7 @@ class Replies:
             for key in version.changes:
                 starts_s[key.slot] = min(starts_s.get(key.slot, inf), 0 if version.is_move else version.time_s)
         for slot, start_s in starts_s.items():
-            self._add_window((slot, slot), start_s, self._world.data_nodes)
+            self._add_window((slot, slot), start_s, [*self._world.nodes, *self._world.retired])
 
     def _add_window(self, slots: tuple[int, int], start_s: float, nodes: list[Node]) -> None:
         now_s = self._world.scheduler.now_s
