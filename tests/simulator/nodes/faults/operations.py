@@ -163,6 +163,8 @@ def drain_shard(run: Injection) -> None:
 def _plan_move(run: Injection) -> tuple[Node, Node, int]:
     primaries, slot = run.world.list_primaries(), run.rng.choice(run.load.slots)
     source = run.choose([node for node in primaries if node.data.cluster.owns_all([slot])])
+    if run.world.is_changing_members:  # An empty primary is about to become a replica, or to leave.
+        primaries = [node for node in primaries if node.core.myself.owned]
     target = run.choose([node for node in primaries if node is not source])
     run.hit(detail=f"slot {slot} from {source} to {target}")
     return source, target, slot
