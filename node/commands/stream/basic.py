@@ -188,6 +188,8 @@ def xsetid(client: Client, args: list[bytes]) -> bytes:
     stream.last_id = last_id
     if entries_added is not None:
         stream.entries_added = entries_added
+        for group in stream.groups.values():
+            stream.limit_reads(group)
     # Redis always ignores 0-0. Accepting it after 0-1 lets a replica reset it after a trim propagated as XDEL.
     if options.max_deleted_id is not None and (options.max_deleted_id or stream.max_deleted_id == 1):
         stream.max_deleted_id = options.max_deleted_id

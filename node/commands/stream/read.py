@@ -294,8 +294,7 @@ def _read_new(client: Client, request: _Request, source: _Source, consumer: Cons
             group.deliver(entry_id, consumer, now_ms)
             if is_journaled:
                 effects.append(claim_command(name, request.group, group, entry_id, entry_id))
-    # On a Redis replica, XCLAIM does not advance `entries-read`. SETID does, but only up to `entries-added`.
-    if is_journaled and (not request.needs_ack or group.entries_read <= stream.entries_added):
+    if is_journaled:  # On a Redis replica, XCLAIM does not advance `entries-read`.
         effects.append(setid_command(name, request.group, group))
     if request.min_idle_ms is None:
         return format_entries(ids, entries)

@@ -158,6 +158,17 @@ def test_xreadgroup_is_propagated_as_xclaim(filled: Node) -> None:
     ]
 
 
+@pytest.mark.parametrize("change", ["XGROUP SETID s g 3-1 ENTRIESREAD 5", "XSETID s 5-1 ENTRIESADDED 2"])
+def test_group_counts_no_more_reads_than_a_replica_would_accept(node: Node, change: str) -> None:
+    for number in range(1, 6):
+        node.ask("XADD", "s", "MAXLEN", 3 if "XGROUP" in change else 2, f"{number}-1", "f", "v")
+    node.ask("XGROUP", "CREATE", "s", "g", "4-1", "ENTRIESREAD", 4)
+    for command in (change, "XREADGROUP GROUP g a STREAMS s >"):
+        node.ask(*command.split())
+        stream = node.server.keyspace.databases[0].get_raw(b"s")
+        assert 0 <= stream.groups[b"g"].entries_read <= stream.entries_added
+
+
 def test_empty_xreadgroup_does_not_affect_next_propagation(filled: Node) -> None:
     filled.ask("XREADGROUP", "GROUP", "g", "a", "STREAMS", "s", ">")
     filled.propagated()
