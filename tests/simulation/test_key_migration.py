@@ -63,7 +63,6 @@ def test_source_of_a_slot_keeps_it_when_it_replaces_the_target(world: World) -> 
     assert source.call("GET", "b") == b"moved"
 
 
-@pytest.mark.xfail(strict=True, reason="nodes.conf keeps the slot importing, so the stale keys of the snapshot stay")
 @simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
 def test_import_does_not_adopt_the_keys_of_an_earlier_ownership(world: World) -> None:
     first, second = world.nodes

@@ -304,11 +304,9 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     elif action == b"migrating" and len(args) == 5:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
-        _require_no_failover(server)
-        server.migrations.require_no_job([slot])
-        server.migrations.require_no_leftovers(slot)
-        with cluster.bus.changing():
-            admin.set_slot_importing(core, slot, node_id)
+        server.migrations.require_no_leftovers(slot)  # Otherwise the snapshot would have them too.
+        checkpoint = server.migrations.save_purges() if client.may_block else None
+        return cluster.run_when_answered(client, args, lambda: _start_importing(server, slot, node_id), checkpoint)
     elif action == b"node" and len(args) == 5:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
         if node_id == core.myself.id and cluster.is_foreign(slot):
@@ -340,6 +338,13 @@ def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
     _require_no_failover(server)
     server.migrations.require_no_job([slot])
     admin.set_slot_migrating(server.cluster.core, slot, node_id)
+
+
+def _start_importing(server: DataNode, slot: int, node_id: str) -> None:
+    _require_no_failover(server)
+    server.migrations.require_no_job([slot])
+    server.migrations.require_no_leftovers(slot)
+    admin.set_slot_importing(server.cluster.core, slot, node_id)
 
 
 def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> None:
