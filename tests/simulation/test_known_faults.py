@@ -17,7 +17,8 @@ from tests.simulator.nodes.faults.membership import add
 from tests.simulator.nodes.faults.state_files import AOF_DIRECTORY, CATALOG_FILE, put_file, read_file
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.disk import PAGE_BYTES
-from tests.simulator.nodes.script import settle
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import Test, simulated
 
@@ -162,6 +163,47 @@ def test_version_has_one_content_although_nodes_join_before_it_is_announced(worl
     proposer.start()
     voter.start()
     settle(world)
+
+
+@known("stray-primary-outranks-the-real-one", "lost-write")
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_clean_restart_loses_nothing_to_a_stray_primary(world: World) -> None:
+    truth, (primary, stray, follower) = Truth(world), world.data_nodes
+    follower.call("REPLICAOF", stray.address.host, stray.address.port)
+    wait_for(world, lambda: follower.data.replication.link_up)
+    stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("SET", "stray", 1)
+    primary.call("SET", "later", 1)
+    world.scheduler.sleep(0.3)
+    with suppress(OperatorError):
+        primary.call("SHUTDOWN")
+    wait_for(world, lambda: not primary.is_running)
+    primary.start()
+    settle(world)
+    truth.check()
+
+
+@known("restarted-primary-leads-without-sentinel", "lost-write")
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_old_snapshot_does_not_overwrite_a_replica_while_the_sentinels_are_frozen(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    primary.call("SAVE")
+    primary.call("SET", "later", 1)
+    settle(world)
+    replica.call("SAVE")
+    kill(primary)
+    kill(replica)
+    primary.start()
+    wait_for(world, lambda: primary.is_ready and primary.data.pubsub.channels.count(b"__sentinel__:hello"))
+    for sentinel in world.sentinels:
+        sentinel.process.freeze()
+    world.scheduler.sleep(12)
+    replica.start()
+    world.scheduler.sleep(1)
+    for sentinel in world.sentinels:
+        sentinel.process.thaw()
+    settle(world)
+    truth.check()
 
 
 @known("aof-parts-of-two-nodes-load", "diverged")

@@ -39,6 +39,10 @@ def _is_slow_cluster(settings: Settings) -> bool:
     return settings.is_slow and settings.is_cluster
 
 
+def _has_sentinels(settings: Settings) -> bool:
+    return settings.topology == "sentinel"
+
+
 _MANY_EPOCHS = r"\[\d\d+ epochs were used up meanwhile\]"
 
 KNOWN_FAULTS = {
@@ -83,6 +87,18 @@ KNOWN_FAULTS = {
         lambda settings: settings.is_cluster,
         r"forked-catalog: ",
         r"Catalog: [^\n]*\n[^\n]* stop\n.* joins\n.* joins\n",
+    ),
+    "stray-primary-outranks-the-real-one": KnownFault(
+        "A replica that is promoted by hand, and has a replica and a write, grants itself an epoch and wins with it.",
+        _has_sentinels,
+        r"lost-write: \w+ has taken over",
+        r"stray-primary (\w+)\n.*\+selected-slave",
+    ),
+    "restarted-primary-leads-without-sentinel": KnownFault(
+        "A restarted primary whose Sentinels are silent serves after a deadline, and overwrites later copies.",
+        _has_sentinels,
+        r"lost-write: (\w+) has taken over.*\n.*\n.*compared the copies",
+        r"Serving without its grant",
     ),
     "aof-parts-of-two-nodes-load": KnownFault(
         "Nothing ties the files of an AOF together, so a node loads its own with one from another node.",

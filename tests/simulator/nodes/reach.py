@@ -92,7 +92,9 @@ def list_write_commands(server: DataNode) -> set[str]:
 def list_unreached(reached: Counter[str]) -> list[str]:
     server = create_server(Config())
     assert isinstance(server, DataNode)
-    return sorted({*list_write_commands(server), *WRITE_PATHS, *CALL_PATHS, *LOG_PATHS, UNEQUAL_ELECTION} - reached.keys())
+    return sorted(
+        {*list_write_commands(server), *WRITE_PATHS, *CALL_PATHS, *LOG_PATHS, UNEQUAL_ELECTION} - reached.keys()
+    )
 
 
 class Reach:
@@ -120,10 +122,14 @@ class Reach:
     def _has_unequal_replica(self) -> bool:
         """Return whether the running node's primary has another replica, at another offset."""
         node, replicas = self._find_running_node(), [each.data for each in self._world.list_replicas()]
-        return node is not None and node.state.is_replica and any(
-            other.cluster.core.myself.primary_id == node.cluster.core.myself.primary_id
-            and other.journal.offset != node.journal.offset
-            for other in replicas
+        return (
+            node is not None
+            and node.state.is_replica
+            and any(
+                other.cluster.core.myself.primary_id == node.cluster.core.myself.primary_id
+                and other.journal.offset != node.journal.offset
+                for other in replicas
+            )
         )
 
     def _find_running_node(self) -> DataNode | None:

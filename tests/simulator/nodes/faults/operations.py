@@ -35,7 +35,7 @@ def _has_elections(settings: Settings) -> bool:
 # Restarts and failovers
 
 
-def _shut_down(run: Injection, node: Node, *options: str) -> Steps:
+def shut_down(run: Injection, node: Node, *options: str) -> Steps:
     process = node.process
     with suppress(NodeUnreachable):
         node.call("SHUTDOWN", *options, timeout_ms=20_000)
@@ -47,7 +47,7 @@ def _shut_down(run: Injection, node: Node, *options: str) -> Steps:
 @fault(2, is_planned=True)
 def restart(run: Injection) -> Steps:
     options = run.rng.choice([(), ("FAILOVER",)]) if _has_elections(run.world.settings) else ()
-    return _shut_down(run, run.hit_one(run.world.data_nodes, " ".join(options)), *options)
+    return shut_down(run, run.hit_one(run.world.data_nodes, " ".join(options)), *options)
 
 
 @fault(2, is_planned=True, applies=_has_elections)
@@ -233,7 +233,7 @@ def pause_aof(run: Injection) -> Steps:
     run.load.burst()
     run.sleep_up_to(0.1)
     if run.rng.random() < 0.5:
-        yield from _shut_down(run, node, "SAVE")
+        yield from shut_down(run, node, "SAVE")
     else:
         yield
         node.call("CONFIG", "SET", "appendonly", "yes")

@@ -7,6 +7,7 @@ from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from ..settings import Settings
 from ..world import Node
 from .injection import FAULTS, Injection, Steps, fault
+from .operations import shut_down
 
 _STAGES = ("+vote-for-leader", "+elected-leader", "+selected-slave", "+promoted-slave", "+slave-reconf-sent")
 _INTERRUPTIONS = ("crash", "power-cut", "freeze", "partition", "full-disk", "sentinel-failover")
@@ -78,13 +79,16 @@ def stray_primary(run: Injection) -> Steps:
     world, rng = run.world, run.rng
     stray = run.hit_one(world.list_replicas())
     others = [each for each in world.list_replicas() if each is not stray]
-    if others and rng.random() < 0.5:
+    if others and rng.random() < 0.7:
         _follow(rng.choice(others), stray)
         run.sleep_up_to(0.1)
     stray.call("REPLICAOF", "NO", "ONE")
     stray.call("INCR", "stray")
     run.load.burst()
     run.sleep_up_to(0.5)
-    name = rng.choice(["restart", "crash", "freeze"])
-    run.label += f": {name}"
-    yield from FAULTS[name].inject(run) or [None]
+    if rng.random() < 0.6:
+        yield from shut_down(
+            run, run.hit_one([each for each in world.list_primaries() if each is not stray], "restarts")
+        )
+    else:
+        yield from FAULTS[rng.choice(["crash", "freeze"])].inject(run) or [None]

@@ -7,7 +7,7 @@ Writes that no claim covers may vanish.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from pyredis_cluster.gossip.model.member import ClusterNode
 from pyredis_cluster.node.replication.leadership import LeaderState
@@ -44,6 +44,12 @@ class Claim(NamedTuple):
     copy: Copy
     candidates: Candidates
     reason: str
+    is_on_disk: bool = False
+
+    @classmethod
+    def for_all_of(cls, copy: Copy, reason: str) -> Self:
+        """Claim what a copy has now, in memory or, if its process has ended, on disk."""
+        return cls(copy, copy.list_known(), reason, is_on_disk=not copy.process.is_alive)
 
     @property
     def is_handover(self) -> bool:
@@ -120,7 +126,7 @@ class ClusterRules(Rules):
         for copy in shard.members.values():
             is_member = all(each and each.lists(copy.data.cluster.my_id) for each in (shard.sync_set, *later))
             if is_member or copy.node is old.node:
-                yield Claim(copy, copy.list_known(), SYNCHRONOUS)
+                yield Claim.for_all_of(copy, SYNCHRONOUS)
 
     def _list_async_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         core, old = winner.data.cluster.core, shard.leader
@@ -137,9 +143,9 @@ class ClusterRules(Rules):
             if report and report.can_lead and not known.failed:
                 yield Claim(copy, report.candidates, LATEST)
             if report and report.copy is old and report.is_stopping and old.is_persistent:
-                yield Claim(copy, copy.list_known(), FINAL)
+                yield Claim.for_all_of(copy, FINAL)
             if not is_intact and (reason := self._find_requirement(winner, version, copy, known, old)):
-                yield Claim(copy, copy.list_known(), reason)
+                yield Claim.for_all_of(copy, reason)
 
     def _find_requirement(self, winner: Copy, version: Version, copy: Copy, known: ClusterNode, old: Copy) -> str:
         """Return why a winner that is not intact had to compare its copy with another, or "" if it did not."""
@@ -178,10 +184,8 @@ class SentinelRules(Rules):
                 self._has_operator_chosen |= failover.is_manual
                 self._asked[sentinel] = [copy.report() for copy in self._copies.values()]
             case ["+selected-slave", *_] if failover and failover.selected:
-                answering = [self._find_node(each) for each in group.nodes if each.is_fresh and not each.is_down]
-                reports = [
-                    each for each in self._asked[sentinel] if each.copy.node in answering and each.copy.process.is_alive
-                ]
+                answering = [self._copies[self._find_node(each)] for each in group.nodes if each.is_fresh]
+                reports = [each for each in self._asked[sentinel] if each.copy in answering and each.copy.is_loaded]
                 leaders = [each.copy for each in reports if each.copy.term is not None]
                 selected = self._copies[self._find_node(failover.selected)]
                 self._selections[selected] = _Selection(reports, leaders, failover.is_forced)
@@ -213,16 +217,16 @@ class SentinelRules(Rules):
             elif report.can_lead:
                 yield Claim(report.copy, report.candidates, LATEST)
         if not selection.is_forced and not _is_intact(winner, version, shard, selection.reports):
-            yield Claim(old, self._copies[old.node].list_known(), IN_SYNC)
+            yield Claim.for_all_of(self._copies[old.node], IN_SYNC)
 
     def _list_restart_claims(self, shard: Shard, winner: Copy) -> Iterator[Claim]:
         """Yield the claims on a primary that has restarted and is not replaced."""
         is_unchosen = winner.data.replication.leadership.state is not LeaderState.LEADING
         for copy in shard.members.values():
             if winner.is_persistent and winner.has_loaded_nothing:
-                yield Claim(copy, copy.list_known(), NO_SENTINEL_DEADLINE)
+                yield Claim.for_all_of(copy, NO_SENTINEL_DEADLINE)
             elif is_unchosen or (copy.started_s < winner.started_s and self._is_up_for_all(copy)):
-                yield Claim(copy, copy.list_known(), CONFIRMED)
+                yield Claim.for_all_of(copy, CONFIRMED)
 
     def _is_up_for_all(self, copy: Copy) -> bool:
         groups = [sentinel.monitor.group for sentinel in self._world.sentinels if sentinel.is_ready]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from math import inf
+from typing import NamedTuple
 
 from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
@@ -18,7 +19,16 @@ from .history import ROOT, Version, Versions
 from .keys import Keys
 from .probes import Probes
 from .replies import Replies
-from .rules import choose_rules
+from .rules import Claim, choose_rules
+
+
+class _Takeover(NamedTuple):
+    """A change of leader. Of a history that had been `acknowledged`, the winner has `kept` a part."""
+
+    winner: Copy
+    version: Version
+    kept: Version
+    acknowledged: Version
 
 
 class Truth:
@@ -36,6 +46,8 @@ class Truth:
         self._shards = defaultdict[str, Shard](Shard)
         self._latest: dict[Node, Copy] = {}
         self._by_process: dict[object, Copy] = {}
+        self._unread_disks = defaultdict[Node, list[tuple[_Takeover, Claim]]](list)
+        """The claims of nodes that were down. Only their next start shows how much they had."""
         self._versions = Versions()
         self._keys = Keys(world.timeline, self._versions)
         self._disks = Disks(world, self._by_process)
@@ -64,6 +76,8 @@ class Truth:
         self._identify(copy)
         if previous is not None:
             self._disks.check_loaded(copy, previous)
+        for takeover, claim in self._unread_disks.pop(node, ()):
+            self._check_claim(takeover, claim._replace(candidates=copy.candidates))
 
     def _join(self, copy: Copy, shard: Shard) -> None:
         for each in self._shards.values():
@@ -82,6 +96,7 @@ class Truth:
 
     def on_files_changed(self, node: Node) -> None:
         """Record that a fault has deleted, damaged or replaced data files, so that the node may load any version."""
+        self._unread_disks.pop(node, None)
         if copy := self._latest.get(node):
             copy.promise.lower_to(ROOT)
 
@@ -192,14 +207,12 @@ class Truth:
             return
         if old is not None and old is not copy:
             self._observe_replies(old)
-        kept, acknowledged = history.share_of(version), history.acknowledged
         claims = [*self.rules.list_claims(shard, copy, version)]
+        takeover = _Takeover(copy, version, history.share_of(version), history.acknowledged)
         for claim in claims:
-            required = min(history.at_least(claim.candidates), acknowledged, key=lambda each: each.depth)
-            if kept.depth < required.depth:
-                lost = describe_changes(compare(required.content, version.content))
-                text = f"{copy} takes over with {version}, although {claim.copy} had {required}"
-                self._fail("lost-write", f'{text}\n{lost}\nThe documentation says: "{claim.reason}"')
+            self._check_claim(takeover, claim)
+            if claim.is_on_disk:
+                self._unread_disks[claim.copy.node].append((takeover, claim))
         if old is not None:
             old.deposed_s = self._scheduler.now_s
             old.has_handed_over = any(claim.is_handover for claim in claims)
@@ -208,6 +221,14 @@ class Truth:
             self._rewind(shard, version)
         if copy.content != version.content:
             self._extend(copy, None)
+
+    def _check_claim(self, takeover: _Takeover, claim: Claim) -> None:
+        shares = [takeover.acknowledged.meet(each) for each in claim.candidates]
+        required = min(shares, key=lambda each: each.depth, default=ROOT)
+        if takeover.kept.depth < required.depth:
+            text = f"{takeover.winner} has taken over with {takeover.version}, although {claim.copy} had {required}"
+            lost = describe_changes(compare(required.content, takeover.version.content))
+            self._fail("lost-write", f'{text}\n{lost}\nThe documentation says: "{claim.reason}"')
 
     def _rewind(self, shard: Shard, version: Version) -> None:
         """Replace the end of a history, perhaps with writes that an earlier leader had dropped."""
