@@ -39,13 +39,17 @@ def _is_slow_cluster(settings: Settings) -> bool:
     return settings.is_slow and settings.is_cluster
 
 
+def _has_sentinels(settings: Settings) -> bool:
+    return settings.topology == "sentinel"
+
+
 _MANY_EPOCHS = r"\[\d\d+ epochs were used up meanwhile\]"
 
 KNOWN_FAULTS = {
     "lost-page-counts-as-damage": KnownFault(
         "A power cut that loses an unsynced page of the AOF, but keeps a later one, can count as damage.",
         lambda settings: settings.has_aof,
-        r"exited: .*incr\.aof is damaged|unavailable: \w+ (is damaged|is down|has no link)",
+        r"exited: .*incr\.aof is damaged|unavailable: \w+ (does not serve|is damaged|is down|has no link)",
         r" (\w+)  \[an unsynced page of (\S+\.incr\.aof) is lost\].* \1  [^\n]*\2 is damaged",
     ),
     "failover-needs-fast-disks": KnownFault(
@@ -65,6 +69,42 @@ KNOWN_FAULTS = {
         _is_slow_cluster,
         r"stalled: a change of the catalog fails: .*NOQUORUM",
         r"undisturbed-catalog-change",
+    ),
+    "joiner-erases-its-promise": KnownFault(
+        "A node that has just joined erases its first promise, so two first changes of the catalog can both be chosen.",
+        lambda settings: settings.is_cluster,
+        r"forked-catalog: version 1 ",
+        r"\A(?!.*(joins\n|catalog is (deleted|copied)))",
+    ),
+    "catalog-votes-are-lost-with-its-file": KnownFault(
+        "A node whose catalog is deleted or replaced keeps its ID and votes again, so a majority can lose a change.",
+        lambda settings: settings.is_cluster,
+        r"(stale|forked|wrong)-catalog: ",
+        r"\[nodes\.conf\.catalog is (deleted|copied)\]",
+    ),
+    "joiners-outvote-a-chosen-change": KnownFault(
+        "Nodes that join while a change of the catalog is chosen but not announced can help to choose another.",
+        lambda settings: settings.is_cluster,
+        r"forked-catalog: ",
+        r"Catalog: [^\n]*\n[^\n]* stop\n.* joins\n.* joins\n",
+    ),
+    "stray-primary-outranks-the-real-one": KnownFault(
+        "A replica that is promoted by hand, and has a replica and a write, grants itself an epoch and wins with it.",
+        _has_sentinels,
+        r"lost-write: \w+ has taken over",
+        r"stray-primary (\w+)\n.*\+selected-slave",
+    ),
+    "restarted-primary-leads-without-sentinel": KnownFault(
+        "A restarted primary whose Sentinels are silent serves after a deadline, and overwrites later copies.",
+        _has_sentinels,
+        r"lost-write: (\w+) has taken over.*\n.*\n.*compared the copies",
+        r"Serving without its grant",
+    ),
+    "aof-parts-of-two-nodes-load": KnownFault(
+        "Nothing ties the files of an AOF together, so a node loads its own with one from another node.",
+        lambda settings: settings.has_aof,
+        r"(?!internal-error|exited|leak|unavailable|\w+-catalog)\w",
+        r" (\w+)  \[appendonly\.aof\.\d+\.\S+ is copied\]((?!is undone).)* \1  DB loaded from (incr|base) file",
     ),
 }
 

@@ -35,7 +35,7 @@ def _has_elections(settings: Settings) -> bool:
 # Restarts and failovers
 
 
-def _shut_down(run: Injection, node: Node, *options: str) -> Steps:
+def shut_down(run: Injection, node: Node, *options: str) -> Steps:
     process = node.process
     with suppress(NodeUnreachable):
         node.call("SHUTDOWN", *options, timeout_ms=20_000)
@@ -47,7 +47,7 @@ def _shut_down(run: Injection, node: Node, *options: str) -> Steps:
 @fault(2, is_planned=True)
 def restart(run: Injection) -> Steps:
     options = run.rng.choice([(), ("FAILOVER",)]) if _has_elections(run.world.settings) else ()
-    return _shut_down(run, run.hit_one(run.world.data_nodes, " ".join(options)), *options)
+    return shut_down(run, run.hit_one(run.world.data_nodes, " ".join(options)), *options)
 
 
 @fault(2, is_planned=True, applies=_has_elections)
@@ -116,7 +116,7 @@ def move_replica(run: Injection) -> None:
     replica.call("CLUSTER", "REPLICATE", primary.core.myself.id)
 
 
-@fault(2, is_planned=True, runs_alone=True, applies=_can_spare_a_replica)
+@fault(2, is_planned=True, runs_alone=True, applies=lambda each: _can_spare_a_replica(each) and not each.has_neighbor)
 def rejoin(run: Injection) -> Steps:
     """Run `del-node` and `add-node` on a replica. The catalog changes meanwhile, and another replica may be down."""
     world = run.world
@@ -163,6 +163,8 @@ def drain_shard(run: Injection) -> None:
 def _plan_move(run: Injection) -> tuple[Node, Node, int]:
     primaries, slot = run.world.list_primaries(), run.rng.choice(run.load.slots)
     source = run.choose([node for node in primaries if node.data.cluster.owns_all([slot])])
+    if run.world.is_changing_members:  # An empty primary is about to become a replica, or to leave.
+        primaries = [node for node in primaries if node.core.myself.owned]
     target = run.choose([node for node in primaries if node is not source])
     run.hit(detail=f"slot {slot} from {source} to {target}")
     return source, target, slot
@@ -231,7 +233,7 @@ def pause_aof(run: Injection) -> Steps:
     run.load.burst()
     run.sleep_up_to(0.1)
     if run.rng.random() < 0.5:
-        yield from _shut_down(run, node, "SAVE")
+        yield from shut_down(run, node, "SAVE")
     else:
         yield
         node.call("CONFIG", "SET", "appendonly", "yes")
