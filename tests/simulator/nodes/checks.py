@@ -29,6 +29,8 @@ from .world import DATA_DIRECTORY, Node, World
 
 MANIFEST = "appendonly.aof.manifest"
 EVERYSEC_LAG_S = 2
+_LAST_ANNOTATIONS = re.compile(rb"(#(CRC|HISTORY|TS):[^\r]*\r\n)+\Z")
+"""A new replication ID is no write, and is synced only with the next one."""
 PIPE_ENDS_MAX = 4
 """The reactor and the heartbeat each have a pipe."""
 
@@ -130,7 +132,8 @@ def _list_aof_files(node: Node) -> Iterator[tuple[str, File, bytes]]:
 
 def wait_for_fsyncs(world: World) -> None:
     """Require that what is in the AOFs now gets synced in time. The nodes must have settled."""
-    sizes = {file: len(file.data) for node in world.data_nodes for _, file, _ in _list_aof_files(node)}
+    files = [file for node in world.data_nodes for _, file, _ in _list_aof_files(node)]
+    sizes = {file: len(_LAST_ANNOTATIONS.sub(b"", file.data)) for file in files}
     deadline_s = world.scheduler.now_s + EVERYSEC_LAG_S * world.settings.slowdown
     for node in world.data_nodes:
         while unsynced := [name for name, file, synced in _list_aof_files(node) if len(synced) < sizes.get(file, 0)]:

@@ -196,7 +196,10 @@ def import_slots(run: Injection) -> None:
     if run.world.settings.directives.get("min-sync-replicas") and [target] in run.world.list_shards():
         raise OperatorError("a spare would retry until it has a replica")
     target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
-    if run.rng.random() < 0.3:
+    if run.load.wipes_databases:  # Each flush makes the import start again, so it might never end.
+        run.sleep_up_to(0.3)
+        target.call("CLUSTER", "MIGRATION", "CANCEL", "ALL")
+    elif run.rng.random() < 0.3:
         run.sleep_up_to(run.rng.choice([0.02, 0.3]))
         run.rng.choice([source, target]).call("CLUSTER", "MIGRATION", "CANCEL", "ALL")
 
