@@ -22,7 +22,9 @@ class Disks:
         promise = copy.promise
         if copy.node.machine.power_cut_s >= previous.started_s:
             promise.after_crash = promise.after_power_cut
-        if not copy.may_include(required := promise.after_crash) and not copy.data.state.is_damaged:
+        if copy.data.state.is_damaged:
+            promise.lower_to(ROOT)
+        if not copy.may_include(required := promise.after_crash):
             lost = describe_changes(compare(required.content, copy.content))
             self._world.timeline.fail("lost-from-disk", f"{copy} has loaded {copy.lowest}, not {required}\n{lost}")
 
@@ -30,13 +32,13 @@ class Disks:
         config, aof = copy.data.config, copy.data.append_only
         if config.appendonly and config.appendfsync == "always":
             copy.promise.raise_to(version, is_synced=True)
-        elif config.appendonly and config.appendfsync == "no" and aof.is_on:
+        elif config.appendonly and config.appendfsync == "no" and aof.is_on and not aof.error:
             copy.promise.raise_to(version, is_synced=False)
 
     def on_change(self, timeline: Timeline) -> None:
-        """Follow the snapshots in the log."""
+        """Follow the snapshots in the log. With an AOF, only its row of the table counts."""
         copy, line = self._running.get(self._world.scheduler.current.owner), timeline.lines[-1]
-        if copy is None or not copy.is_loaded:
+        if copy is None or not copy.is_loaded or copy.data.config.appendonly:
             return
         if "Background saving started" in line:
             self._saving[copy] = copy.lowest
