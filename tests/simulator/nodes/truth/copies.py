@@ -65,6 +65,7 @@ class Shard:
     Attributes:
         term: The highest one so far.
         members: The latest process of each node that was last seen in this shard.
+        imports: The version with which it has last taken each slot from another shard.
         sync_set: The last one that a leader has known to be chosen.
         proposals: The sets that have been sent to the voters, each with its proposer.
     """
@@ -73,6 +74,7 @@ class Shard:
     leader: Copy | None = None
     term: Term = ()
     members: dict[Node, Copy] = field(default_factory=dict)
+    imports: dict[int, Version] = field(default_factory=dict)
     sync_set: SyncSet | None = None
     proposals: list[tuple[Copy, SyncSet]] = field(default_factory=list)
 

@@ -23,7 +23,7 @@ class Disks:
         if copy.node.machine.power_cut_s >= previous.started_s:
             promise.after_crash = promise.after_power_cut
         if copy.data.state.is_damaged:
-            promise.lower_to(ROOT)
+            promise.lower_to(ROOT)  # "It serves no data and cannot lead until it has synced from a good copy."
         if not copy.may_include(required := promise.after_crash):
             lost = describe_changes(compare(required.content, copy.content))
             self._world.timeline.fail("lost-from-disk", f"{copy} has loaded {copy.lowest}, not {required}\n{lost}")
@@ -33,6 +33,7 @@ class Disks:
         if config.appendonly and config.appendfsync == "always":
             copy.promise.raise_to(version, is_synced=True)
         elif config.appendonly and config.appendfsync == "no" and aof.is_on and not aof.error:
+            # "the writes that were running when the error occurred are acknowledged"
             copy.promise.raise_to(version, is_synced=False)
 
     def on_change(self, timeline: Timeline) -> None:
@@ -48,7 +49,7 @@ class Disks:
             self.on_saved(copy)
 
     def on_shutdown(self, copy: Copy) -> None:
-        """Require everything. "A primary that cannot write its append-only file" does not exit, but a replica does."""
+        """Require everything, except that "a replica in that state shuts down without the writes that its file lacks"."""
         is_failing = copy.data.append_only.error and not copy.is_primary
         if copy.is_persistent and not (is_failing or copy.data.state.is_damaged):
             self.on_saved(copy)

@@ -68,6 +68,7 @@ class Keys:
                 return
 
     def _check_expired(self, copy: Copy, key: Key, old: Entry | None, new: Entry | None) -> None:
+        # "eviction deletes acknowledged data", but the seeds' policies choose only keys with a TTL.
         is_evicted = copy.has_lacked_memory and new is None and old is not None and old.expiry_ms is not None
         if not is_evicted and not may_expire_to(old, new, self._versions.now_ms):
             self._fail("unexplained-change", f"without any client's write on {copy}, {key} is {new}, not {old}")

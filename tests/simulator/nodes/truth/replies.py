@@ -51,6 +51,7 @@ class Replies:
         elif lost and self.is_overdue(copy, reply):
             self._fail("lost-write", text, STOPS)
         elif not settings.is_sync:
+            # In a partition, "writes by clients on its side" are lost, or "all writes that it accepts until it is demoted".
             self._add_window((0, SLOT_COUNT - 1), lost[0].time_s if lost else reply.time_s, [copy.node])
 
     def _check_replicated(self, leader: Copy, version: Version) -> None:
@@ -70,6 +71,7 @@ class Replies:
             copy.promise.raise_to(version, is_synced=True)
 
     def on_lost(self, versions: list[Version]) -> None:
+        """Allow the loss of a tail. "The keys that it has just moved are part of the target's tail", however old."""
         starts_s: dict[int, float] = {}
         for version in versions:
             for key in version.changes:

@@ -7,6 +7,7 @@ Writes that no claim covers may vanish.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 from typing import NamedTuple, Self
 
 from pyredis_cluster.gossip.model.member import ClusterNode
@@ -22,6 +23,7 @@ from .history import Candidates, Version
 PLANNED = "Planned failovers, rolling restarts and slot migrations lose no acknowledged write."
 SYNCHRONOUS = "an acknowledged write survives as long as one in-sync copy does."
 LATEST = "decides which copy of a shard survives: the one with the latest data."
+ASKS = "a replica asks the other replicas for their positions, and waits at least 60 ms for those that are not marked"
 FINAL = "it publishes its final position, and no replica with less is elected while it is down."
 REQUIRED = "A copy may lead if it is *intact*, or if every *required* copy has reported and none has a higher position."
 NO_DEADLINE = "waits only about one node timeout for a replica that is down, unless its files are missing"
@@ -32,7 +34,7 @@ STOPS = "after about 2 s; it has stopped by then"
 WAIT = "`WAIT 1 0` after a write returns once a replica has it."
 CONFIRMED = "until a Sentinel has [compared the copies](recovery.md#the-rule)."
 
-REPORT_WAIT_S = 0.06
+REPORT_WAIT_MS = 60
 """How long a replica must wait for the current positions of the other replicas."""
 DEADLINE_MAX_S = 5
 """A restarted primary waits for a silent replica for one node timeout, up to this."""
@@ -77,7 +79,7 @@ class Rules:
         return self._world.scheduler.now_s
 
     def on_forced(self, node: Node) -> None:
-        """Allow that a replica takes over without "whatever that replica lacks"."""
+        """Allow the loss of "whatever that replica lacks"."""
         self._forced_s[node] = self._now_s
 
     def find_shard_id(self, data: DataNode) -> str:
@@ -135,13 +137,19 @@ class ClusterRules(Rules):
         members = {copy: core.nodes.get(copy.data.cluster.my_id) for copy in shard.members.values()}
         others = {copy: known for copy, known in members.items() if known is not None and copy is not winner}
         reports = [winner.reports[copy.node] for copy in others if copy.node in winner.reports]
-        is_intact = _is_intact(winner, version, shard, reports)
+        # An intact replica has reached its primary's "config epoch, which covers imported slots".
+        imports = [each for slot, each in shard.imports.items() if winner.answers_for(slot) and each in shard.history]
+        is_intact = _is_intact(winner, version, shard, reports) and all(map(version.includes, imports))
+        failed_at_ms = known.failed_at_ms if (known := others.get(old)) and known.failed else -inf
         for copy, known in others.items():
             report = winner.reports.get(copy.node)
             if copy is old and old.term is not None and not known.failed:
                 yield Claim(old, [shard.history.head], PLANNED)
             if report and report.can_lead and not known.failed:
                 yield Claim(copy, report.candidates, LATEST)
+            is_unheard = known.copy_at_ms < failed_at_ms and known.primary_id == old.data.cluster.my_id
+            if is_unheard and not known.failed and core.now_ms < failed_at_ms + REPORT_WAIT_MS:
+                yield Claim(copy, copy.list_known(), ASKS)
             if report and report.copy is old and report.is_stopping and old.is_persistent:
                 yield Claim.for_all_of(copy, FINAL)
             if not is_intact and (reason := self._find_requirement(winner, version, copy, known, old)):

@@ -197,6 +197,7 @@ class Truth:
                 assert source.leader is not None
                 self._observe_replies(source.leader)
                 self._keys.check(slot, copy)
+                shard.imports[slot] = shard.history.head
                 self._disks.on_handoff(slot, source.leader, copy)
 
     def _take_over(self, copy: Copy) -> None:
