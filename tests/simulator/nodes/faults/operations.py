@@ -12,6 +12,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import NodeUnreachable, OperatorError
 from pyredis_cluster.gossip.model.slot_set import slots_of
+from pyredis_cluster.resharding import reshard as resharding
 from pyredis_cluster.resharding.migrate_keys import move_slot
 from pyredis_cluster.resharding.migrate_slots import start_job
 from pyredis_cluster.resharding.reshard import Goal, Resharder
@@ -186,6 +187,8 @@ def reshard(run: Injection) -> None:
     """Run the tool, which retries through failovers."""
     _, target, slot = _plan_move(run)
     shard = next(members for members in run.world.list_shards() if target in members)
+    if not run.world.settings.is_slow:  # Its target may be dissolved meanwhile, and a minute of waiting is expensive.
+        resharding.STALL_TIMEOUT_S = 5
     goal = Goal(frozenset(node.core.myself.id for node in shard), (slot,))
     Resharder([node.address for node in run.world.data_nodes], run.world.access, [goal], lambda _: None).run()
 
