@@ -12,6 +12,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 
 from tests.simulator.nodes.checks import check_copies
 from tests.simulator.nodes.faults.machines import list_files_in_use
+from tests.simulator.nodes.faults.state_files import AOF_DIRECTORY, put_file, read_file
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
@@ -158,3 +159,27 @@ def test_any_damage_to_one_copy_loses_nothing_in_sync_mode(world: World, seed: i
         check_copies(world)
         victim.may_exit = False
     assert is_served()
+
+
+@pytest.mark.parametrize("kind", [0, -1], ids=["base", "incr"])
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_replica_rejects_a_part_of_the_aof_of_its_primary(world: World, kind: int, preamble: str) -> None:
+    primary, replica = world.data_nodes
+    for node in world.data_nodes:
+        primary.call("INCR", "counter")
+        settle(world)
+        node.call("CONFIG", "SET", "aof-use-rdb-preamble", preamble)
+        node.call("BGREWRITEAOF")
+        world.scheduler.sleep(1)
+    primary.call("INCR", "counter")
+    settle(world)
+    replica.machine.cut_power()
+    own, foreign = (
+        f"{AOF_DIRECTORY}/{node.data.append_only.files.manifest.files[kind].name}" for node in (replica, primary)
+    )
+    put_file(replica.machine.disk, own, read_file(primary.machine.disk, foreign))
+    replica.start()
+    assert world.timeline.wait_for_line("is damaged", 1)
+    settle(world)
+    assert replica.call("GET", "counter") == b"3"

@@ -12,9 +12,8 @@ from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 
 from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, read_version
-from tests.simulator.nodes.checks import check_copies
 from tests.simulator.nodes.faults.membership import add
-from tests.simulator.nodes.faults.state_files import AOF_DIRECTORY, CATALOG_FILE, put_file, read_file
+from tests.simulator.nodes.faults.state_files import CATALOG_FILE, put_file
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.disk import PAGE_BYTES
 from tests.simulator.nodes.script import settle, wait_for
@@ -204,24 +203,3 @@ def test_old_snapshot_does_not_overwrite_a_replica_while_the_sentinels_are_froze
         sentinel.process.thaw()
     settle(world)
     truth.check()
-
-
-@known("aof-parts-of-two-nodes-load", "diverged")
-@simulated(topology="standalone", replicas=1, persistence="always")
-def test_replica_rejects_a_part_of_the_aof_of_its_primary(world: World) -> None:
-    primary, replica = world.data_nodes
-    for key in ("first", "second"):  # The base of the replica's AOF has neither.
-        primary.call("INCR", key)
-        settle(world)
-        primary.call("BGREWRITEAOF")
-        world.scheduler.sleep(1)
-    primary.call("INCR", "third")
-    settle(world)
-    replica.machine.cut_power()
-    own, foreign = (
-        f"{AOF_DIRECTORY}/{node.data.append_only.files.manifest.files[-1].name}" for node in (replica, primary)
-    )
-    put_file(replica.machine.disk, own, read_file(primary.machine.disk, foreign))
-    replica.start()
-    settle(world)
-    check_copies(world)

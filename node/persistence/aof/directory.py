@@ -6,6 +6,7 @@ import contextlib
 import glob
 import logging
 from pathlib import PurePath
+from typing import Final
 
 from ...config.config import Config
 from ...host.files import sync_path, write_atomically
@@ -16,6 +17,9 @@ from . import inventory
 from .manifest import BASE, FileEntry, Manifest, ManifestError
 
 log = logging.getLogger("pyredis")
+
+ID_MARK: Final = b"#AOF-ID:"
+ID_AUX: Final = b"pyredis-aof-id"
 
 
 class AofFiles:
@@ -29,6 +33,12 @@ class AofFiles:
         self.has_own_data = False
         """Whether the files exist and are this node's, rather than those of another that shares the directory."""
         self.lock = FileLock("appenddirname")
+        self.id = HOST.random_hex(8).encode()
+        """Each file records this, so that one from another node's AOF stands out. A load adopts that of the files."""
+
+    def encode_id(self) -> bytes:
+        """Return the annotation with which a file of commands starts."""
+        return b"%b%b\r\n" % (ID_MARK, self.id) if self._config.aof_checksum else b""
 
     @property
     def directory(self) -> PurePath:

@@ -22,7 +22,7 @@ from ...protocol.parser import RequestParser
 from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from .blocks import BlockReader, is_damaged_header
-from .directory import AofFiles
+from .directory import ID_AUX, ID_MARK, AofFiles
 from .manifest import BASE, FileEntry
 from .writer import HISTORY_MARK
 
@@ -59,6 +59,7 @@ class AofLoad:
         """RDB AUX fields. Includes `repl-id` and the final `repl-offset` if the files record them."""
         self.expired: list[tuple[int, bytes]] = []
         self._files = files
+        self._first_with_id: FileEntry | None = None
         self._has_skipped = False
 
     def steps(self) -> Iterator[int]:
@@ -85,12 +86,12 @@ class AofLoad:
         path = self._files.path(entry)
         try:
             with HOST.open_reader(path) as file:
-                rest = b""
+                rest = aof_id = b""
                 if file.read(len(RDB_MARK)) == RDB_MARK:
                     file.seek(0)
                     load = self._create_snapshot_load(path)
                     yield from self._read_snapshot(load, file, entry.name)
-                    rest = load.reader.leftover
+                    rest, aof_id = load.reader.leftover, load.aux.get(ID_AUX, b"")
                 else:
                     file.seek(0)
                 commands = _CommandReader(self._resume_stream(), entry.name, file.tell() - len(rest), self._select)
@@ -104,6 +105,7 @@ class AofLoad:
         except OSError as error:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
+        self._adopt_id(entry, aof_id or commands.aof_id)
         self._adopt_history(commands)
         if is_damaged:
             reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
@@ -131,6 +133,14 @@ class AofLoad:
             commands.skip_headers(reader.offset - start - len(data))
             for index in range(0, len(data), READ_BYTES):
                 yield commands.feed(data[index : index + READ_BYTES])
+
+    def _adopt_id(self, entry: FileEntry, aof_id: bytes) -> None:
+        """Require that all files have the same ID. Those that Redis has written have none."""
+        first = self._first_with_id
+        if aof_id and first is None:
+            self._first_with_id, self._files.id = entry, aof_id
+        elif aof_id and first and aof_id != self._files.id and self._context.config.aof_checksum:
+            raise DamageError(self._files.path(entry), 0, f"it is not a part of the same AOF as {first.name}")
 
     def _adopt_history(self, commands: _CommandReader) -> None:
         """Adopt the file's last history annotation.
@@ -211,6 +221,7 @@ class _CommandReader:
         """The file offset up to which commands were applied. While a transaction is open, only a lower bound."""
         self.has_skipped = self.is_malformed = False
         self.count = 0
+        self.aof_id = b""
         self._history_mark: tuple[bytes, int, int] | None = None
         """From the last history annotation: the history, its journal offset and the file offset after it."""
         self._annotated_to = 0
@@ -249,6 +260,8 @@ class _CommandReader:
             if self._client.config.aof_checksum and is_damaged_header(line):
                 return False
             self._annotated_to = position = self._read_offset - after
+            if line.startswith(ID_MARK):
+                self.aof_id = line.removeprefix(ID_MARK)
             if line.startswith(HISTORY_MARK):
                 offset, _, history = line.removeprefix(HISTORY_MARK).partition(b" ")
                 self._history_mark = (history, int(offset[:19]), position) if offset.isdigit() else None

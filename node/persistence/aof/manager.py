@@ -150,7 +150,8 @@ class AppendOnlyFile:
 
     def _write_to(self, path: PurePath, *, is_new: bool = False) -> None:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
-        writer = AofWriter(self, self._disk, path, header=self._select_header(), is_new=is_new)
+        header = self.files.encode_id() + self._select_header()
+        writer = AofWriter(self, self._disk, path, header=header, is_new=is_new)
         if self._writer is None:
             self.reactor.commit_barrier.append(self.flush)
         else:

@@ -20,6 +20,7 @@ from ..fork import Child
 from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
 from .blocks import encode_header
+from .directory import ID_AUX
 
 if TYPE_CHECKING:
     from .manager import AppendOnlyFile
@@ -72,7 +73,7 @@ class AofRewriter:
         has_metadata = any(database.metadata.version for database in self._context.keyspace.databases)
         if self._config.aof_use_rdb_preamble or has_marks or has_metadata:
             aux = {b"aof-base": b"1", RDB_NAME_AUX: bytes(self._file.persistence.rdb_path)}
-            return self._file.persistence.snapshot(progress, more_aux=aux)
+            return self._file.persistence.snapshot(progress, more_aux=aux | {ID_AUX: self._file.files.id})
         return self._annotate(self._commands(progress or Progress()))
 
     def _annotate(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -84,7 +85,7 @@ class AofRewriter:
             offset += len(block)
 
     def _commands(self, progress: Progress) -> Iterator[bytes]:
-        chunk = bytearray()
+        chunk = bytearray(self._file.files.encode_id())
         for code in self._file.persistence.functions.codes:
             chunk += encode_command([b"FUNCTION", b"LOAD", code])
         chunk += b"".join(map(encode_command, self._context.journal.state_entries()))

@@ -67,7 +67,7 @@ KNOWN_FAULTS = {
     "catalog-needs-fast-disks": KnownFault(
         "A change of the catalog has a fixed timeout, so on slow machines it fails although all nodes work.",
         _is_slow_cluster,
-        r"stalled: a change of the catalog fails: .*NOQUORUM",
+        r"stalled: a change of the catalog fails: .*(NOQUORUM|no reply)",
         r"undisturbed-catalog-change",
     ),
     "joiner-erases-its-promise": KnownFault(
@@ -99,12 +99,6 @@ KNOWN_FAULTS = {
         _has_sentinels,
         r"lost-write: (\w+) has taken over.*\n.*\n.*compared the copies",
         r"Serving without its grant",
-    ),
-    "aof-parts-of-two-nodes-load": KnownFault(
-        "Nothing ties the files of an AOF together, so a node loads its own with one from another node.",
-        lambda settings: settings.has_aof,
-        r"(?!internal-error|exited|leak|unavailable|\w+-catalog)\w",
-        r" (\w+)  \[appendonly\.aof\.\d+\.\S+ is copied\]((?!is undone).)* \1  DB loaded from (incr|base) file",
     ),
 }
 

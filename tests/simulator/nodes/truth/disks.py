@@ -49,7 +49,7 @@ class Disks:
             self.on_saved(copy)
 
     def on_shutdown(self, copy: Copy) -> None:
-        """Require everything, except that "a replica in that state shuts down without the writes that its file lacks"."""
+        """Require everything. But if its AOF fails, a replica "shuts down without the writes that its file lacks"."""
         is_failing = copy.data.append_only.error and not copy.is_primary
         if copy.is_persistent and not (is_failing or copy.data.state.is_damaged):
             self.on_saved(copy)

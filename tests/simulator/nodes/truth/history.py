@@ -98,14 +98,20 @@ class Versions:
         Failing that, return those that it has just left. A replica can stop in the middle of two kinds of change: a
         primary journals an expiry ahead of the command that has noticed it, and imported keys piece by piece.
         """
-        if found := self._by_content.get(content):
-            return found
-        return [version for version in self._all if _may_expire_to(version.content, content, self.now_ms)] or [
-            version.parent
-            for version in self._all
-            if version.is_move and version.parent
-            if all(entry.key in version.changes for entry in version.parent.content ^ content)
-        ]
+        return (
+            self._by_content.get(content)
+            or self.find_before_expiry(content)
+            or [
+                version.parent
+                for version in self._all
+                if version.is_move and version.parent
+                if all(entry.key in version.changes for entry in version.parent.content ^ content)
+            ]
+        )
+
+    def find_before_expiry(self, content: Content) -> Candidates:
+        """Return the versions that have this content, or get it as keys expire."""
+        return [version for version in self._all if _may_expire_to(version.content, content, self.now_ms)]
 
     def explain(self, content: Content) -> str:
         """Say how a content differs from the most similar version."""

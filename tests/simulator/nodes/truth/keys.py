@@ -29,6 +29,8 @@ class Keys:
         self._fail = timeline.fail
         self._versions = versions
         self._slots = defaultdict[int, dict[Key, list[_Write]]](dict)
+        self._arrivals: dict[Key, Entry | None] = {}
+        """What the target of each key's last MIGRATE has stored."""
         self._owners: dict[int, tuple[Shard, int]] = {}
         """For each slot with keys, the shard with the highest claim, and its config epoch."""
 
@@ -44,7 +46,8 @@ class Keys:
                 version.is_move = True
                 self._check_arrived(copy, old)
             else:
-                version.is_move |= command.name == "restore-asking"
+                if command.name == "restore-asking":
+                    version.is_move, self._arrivals[key] = True, new
                 self._add(key, _Write(new, copy.shard, version if version in copy.shard.history else None))
 
     def on_rewind(self, shard: Shard, changes: Changes) -> None:
@@ -75,7 +78,7 @@ class Keys:
 
     def _check_arrived(self, copy: Copy, entry: Entry) -> None:
         """Check a key that MIGRATE has deleted. Its TTL travels as a duration, so the expiry time may differ."""
-        arrived = next(self._list_allowed(entry.key))
+        arrived = self._arrivals.get(entry.key)
         is_equal = arrived and (arrived.value, arrived.expiry_ms is None) == (entry.value, entry.expiry_ms is None)
         if not is_equal and entry.due_ms > self._versions.now_ms:
             self._fail("wrong-data", f"{copy} has moved {entry.key}, which was {entry}, and has arrived as {arrived}")

@@ -51,7 +51,8 @@ class Replies:
         elif lost and self.is_overdue(copy, reply):
             self._fail("lost-write", text, STOPS)
         elif not settings.is_sync:
-            # In a partition, "writes by clients on its side" are lost, or "all writes that it accepts until it is demoted".
+            # A primary that is cut off loses "writes by clients on its side".
+            # Under Sentinel, it loses "all writes that it accepts until it is demoted".
             self._add_window((0, SLOT_COUNT - 1), lost[0].time_s if lost else reply.time_s, [copy.node])
 
     def _check_replicated(self, leader: Copy, version: Version) -> None:

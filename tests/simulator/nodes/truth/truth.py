@@ -128,7 +128,8 @@ class Truth:
 
     def _identify(self, copy: Copy) -> None:
         """Find the version of a replica, or of a node that has just started."""
-        if found := self._versions.find(copy.content):
+        skips_expired = copy.is_primary and not copy.data.config.cluster_enabled  # It does so when it loads a snapshot.
+        if found := (self._versions.find_before_expiry if skips_expired else self._versions.find)(copy.content):
             copy.candidates = found
         else:
             self._fail("diverged", f"no primary ever had the data of {copy}: {self._versions.explain(copy.content)}")
