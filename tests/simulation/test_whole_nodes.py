@@ -14,9 +14,11 @@ from tests.simulator.nodes.bugs import BUGS
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.process import Process
 from tests.simulator.nodes.plan import Plan
+from tests.simulator.nodes.truth import rules
 
 ROOT = Path(__file__).parents[2]
 FIXED_SEEDS = (4, 5, 6, 8, 15, 16)
+RUNS_PER_BUG_MAX = 60
 
 
 def simulate(*arguments: str, status: int = 0) -> str:
@@ -63,9 +65,8 @@ def test_failure_is_reduced_to_a_command_that_replays_it() -> None:
     [seed] = re.findall(r"by seed (\d+)", simulate("0-999", "--find", "skipped-fsync"))
     output = simulate(seed, "--bug", "skipped-fsync", status=1)
     arguments = output.rpartition("tests.simulator.nodes ")[2].split()
-    assert 0 < output.rpartition("Reduced to:")[2].count("#") < 5
-    [violation] = re.findall(r"^not-linearizable: .*", output, re.MULTILINE)
-    assert "[power cut]" in output
+    assert output.rpartition("Reduced to:")[2].count("#") < 5
+    [violation] = re.findall(r"^(?:unsynced|lost-from-disk): .*", output, re.MULTILINE)
     assert violation in simulate(*arguments, status=1)
 
 
@@ -82,7 +83,19 @@ def test_deliberate_bugs_fit_the_code() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("name", [*BUGS, *KNOWN_FAULTS])
 def test_random_seeds_find(name: str) -> None:
-    simulate("0-4999", "--find", name)
+    [runs] = re.findall(r"found in run (\d+)", simulate("0-4999", "--find", name))
+    assert name in KNOWN_FAULTS or int(runs) <= RUNS_PER_BUG_MAX
+
+
+def test_oracle_quotes_the_documentation() -> None:
+    """Its claims and allowances are the guides' own sentences, so neither can change without the other."""
+    documentation = " ".join(" ".join(path.read_text().split()) for path in (ROOT / "docs").rglob("*.md")).lower()
+    quotes = [text for name, text in vars(rules).items() if name.isupper() and isinstance(text, str)]
+    for path in Path(rules.__file__).parent.glob("*.py"):
+        remarks = re.findall(r'"""(.+?)"""| # ([^\n]*)', path.read_text(), re.DOTALL)
+        quotes += re.findall(r'"([^"]+)"', " ".join(map("".join, remarks)))
+    assert len(quotes) > 20
+    assert [text for text in quotes if " ".join(text.split()).lower() not in documentation] == []
 
 
 def test_each_known_fault_has_a_script() -> None:

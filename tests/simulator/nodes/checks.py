@@ -194,14 +194,14 @@ def check_search(world: World, node: Node) -> str | None:
     return None
 
 
-def check_operations(events: Iterable[Event]) -> int:
-    """Run the checker of `verify`. Return the number of keys on which it gave up."""
+def check_operations(events: Iterable[Event]) -> Counter[str]:
+    """Run the checker of `verify`. Count the histories of keys, and those on which it gave up."""
     findings = check_history(History([*events]))
     for found in findings.violations[:1]:
         evidence = sorted(found.evidence.operations if found.evidence else (), key=lambda op: op.start_s)
         lines = [f"  {op.start_s:.4f}-{op.end_s:.4f} {op.client} {describe(op)} {op.error}" for op in evidence]
         raise Violation(found.kind, "\n".join([found.summary, *lines]))
-    return len(findings.undecided_keys)
+    return Counter({"histories": findings.keys_checked, "undecided": len(findings.undecided_keys)})
 
 
 def find_leak(world: World) -> str | None:

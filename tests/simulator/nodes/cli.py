@@ -20,6 +20,8 @@ from .run import Result
 PROGRAM = "python -m tests.simulator.nodes"
 REDUCTION_RUNS_MAX = 40
 TIMELINE_LINES_MAX = 400
+UNDECIDED_SHARE_MAX = 0.001
+"""The share of the keys' histories on which the linearizability checker may give up."""
 
 
 def _parse_numbers(text: str) -> list[int]:
@@ -116,8 +118,7 @@ def main() -> int:
         totals.update(
             {"seeds": 1, "failed": int(has_failed), "known": int(bool(known)), "faults": result.faults.total()}
         )
-        totals.update({"of them planned": planned, "requests": result.operations, "undecided": result.undecided_keys})
-        totals.update({"writes with an effect": result.writes})
+        totals.update({"of them planned": planned, **result.counts})
         reached.update(result.reached)
         totals.update({name: result.faults[name] for name in options.fault})
         if has_failed and not (options.keep_going or options.timeline):
@@ -128,4 +129,4 @@ def main() -> int:
     cpu_s = sum(os.times()[:4])
     counts = ", ".join(f"{count:,} {name}" for name, count in totals.items())
     print(f"{counts}; {cpu_s:.0f} s of CPU, {totals['faults'] * 60 / cpu_s:.0f} faults per CPU minute")
-    return int(totals["failed"] > 0)
+    return int(totals["failed"] > 0 or totals["undecided"] > UNDECIDED_SHARE_MAX * totals["histories"])

@@ -55,7 +55,7 @@ KNOWN_FAULTS = {
     "failover-needs-fast-disks": KnownFault(
         "A ballot ends after a fixed time, so on slow machines a shard asks for one epoch after another.",
         _is_slow_cluster,
-        r"stalled: \w+ is not replaced|unavailable: ",
+        r"unavailable: ",
         _MANY_EPOCHS,
     ),
     "reshard-needs-fast-disks": KnownFault(

@@ -46,7 +46,7 @@ class Result:
         violation: Its kind, a colon and the details, or "" if there was none.
         trace: A digest of the timeline and of every operation, with their times.
         faults: How many of each kind took effect.
-        undecided_keys: How often the linearizability checker gave up.
+        counts: The amount of work, for the summary.
         reached: How often each command had an effect, and each rare path was taken.
     """
 
@@ -54,9 +54,7 @@ class Result:
     trace: str
     timeline: list[str]
     faults: Counter[str]
-    operations: int = 0
-    undecided_keys: int = 0
-    writes: int = 0
+    counts: Counter[str] = field(default_factory=Counter)
     reached: Counter[str] = field(default_factory=Counter)
 
     @property
@@ -94,7 +92,7 @@ class Run:
         self._probes = UniqueWrites(self._load.tags)
         self._backups: dict[Node, Directory] = {}
         self._faults = Counter[str]()
-        self._undecided_keys = 0
+        self._counts = Counter[str]()
 
     def execute(self) -> Result:
         world, violation = self._world, ""
@@ -108,8 +106,8 @@ class Run:
             violation = f"internal-error: {error!r}\n{traceback.format_exc()}"
         operations = [(op.start_s, op.end_s, op.result, op.error) for op in self._history.select(Operation)]
         trace = hashlib.sha1(repr((world.timeline.lines, operations)).encode()).hexdigest()[:16]
-        counts = len(operations), self._undecided_keys, self._reach.writes, self._reach.counts
-        return Result(violation, trace, world.timeline.lines, self._faults, *counts)
+        self._counts.update({"checked requests": len(operations), "writes with an effect": self._reach.writes})
+        return Result(violation, trace, world.timeline.lines, self._faults, self._counts, self._reach.counts)
 
     def _main(self) -> None:
         world = self._world
@@ -236,7 +234,7 @@ class Run:
         with closing(driver.client):
             driver.read_all([*map(self._probes.write, self._load.tags), *(each for each in reads if each.key in keys)])
         relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
-        self._undecided_keys += checks.check_operations([*relevant, *self._truth.replies.losses])
+        self._counts.update(checks.check_operations([*relevant, *self._truth.replies.losses]))
 
     def _check_search(self, node: Node) -> str | None:
         if not self._world.settings.is_cluster and self._truth.has_rewound:

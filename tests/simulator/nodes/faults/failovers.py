@@ -77,7 +77,8 @@ def _can_lose(world: World, node: Node) -> bool:
 def outage(run: Injection) -> Steps:
     """Lose one node until the others accept writes to every slot. This is TigerBeetle's liveness mode."""
     world = run.world
-    victim = run.choose([node for node in (*world.data_nodes, *world.sentinels) if _can_lose(world, node)])
+    nodes = run.rng.choice([world.list_primaries(), [*world.data_nodes, *world.sentinels]])
+    victim = run.choose([node for node in nodes if _can_lose(world, node)])
 
     def accepts_write(node: Node, tag: str) -> bool:
         if world.settings.is_cluster and not node.data.cluster.owns_all([tag_slot(tag)]):

@@ -6,31 +6,20 @@ replaced. So only these faults notice a fixed timeout that is too short.
 
 from __future__ import annotations
 
-import signal
-
 from pyredis_cluster.errors import OperatorError
 
 from ..settings import Settings
-from .injection import FAULTS, Injection, fault
+from .injection import FAULTS, Injection, Steps, fault
 
 
 def _is_slow_cluster(settings: Settings) -> bool:
     return settings.is_slow and settings.is_cluster
 
 
-@fault(15, runs_alone=True, applies=lambda settings: _is_slow_cluster(settings) and settings.replicas)
-def lose_primary(run: Injection) -> None:
-    """Kill a primary, and start it only after a replica has replaced it."""
-    world = run.world
-    shards = {primary: replicas for primary, *replicas in world.list_shards() if replicas and primary.core.myself.owned}
-    primary = run.hit_one([*shards])
-    primary.process.terminate(signal.SIGKILL)
-
-    def find_unreplaced() -> str | None:
-        return None if {*shards[primary]} & {*world.list_primaries()} else f"{primary} is not replaced"
-
-    world.wait_until("stalled", find_unreplaced)
-    primary.start()
+@fault(12, runs_alone=True, applies=lambda settings: _is_slow_cluster(settings) and settings.replicas)
+def slow_outage(run: Injection) -> Steps | None:
+    """Make outages more frequent on slow machines, which have few faults."""
+    return FAULTS["outage"].inject(run)
 
 
 @fault(
