@@ -8,6 +8,8 @@ from contextlib import suppress
 from functools import partial, wraps
 
 import pytest
+from pyredis_cluster.admin.membership import forget_node
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 
@@ -162,6 +164,18 @@ def test_version_has_one_content_although_nodes_join_before_it_is_announced(worl
     proposer.start()
     voter.start()
     settle(world)
+
+
+@known("promoted-replica-is-removed", "its slots have no owner")
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_del_node_spares_a_replica_that_has_just_been_promoted(world: World) -> None:
+    (_, replica), (other, _) = world.list_shards()
+    with read_topology([other.address], world.access) as topology, suppress(OperatorError):
+        replica.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: not replica.data.state.is_replica)
+        forget_node(topology, replica.core.myself.id)
+    world.scheduler.sleep(3)
+    assert None not in other.core.slot_map.owners, "its slots have no owner"
 
 
 @known("stray-primary-outranks-the-real-one", "lost-write")

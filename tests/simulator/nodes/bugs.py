@@ -130,13 +130,6 @@ BUGS = {
         _syncs_alone,
         "failing-disk",
     ),
-    "torn-transaction-kept": Bug(
-        "persistence.aof.load:AofLoad._handle_truncation",
-        "self._files.trim(entry, valid_size)",
-        "HOST.truncate(path, commands.end)",
-        lambda settings: settings.persistence == "no" and settings.topology == "standalone",
-        "power-cut",
-    ),
     "first-rewrite-not-retried": Bug(
         "persistence.aof.rewrite:AofRewriter.begin",
         "self._retry_if_first()",

@@ -88,6 +88,12 @@ KNOWN_FAULTS = {
         r"forked-catalog: ",
         r"Catalog: [^\n]*\n[^\n]* stop\n.* joins\n.* joins\n",
     ),
+    "promoted-replica-is-removed": KnownFault(
+        "`del-node` removes a replica that has been promoted since the tool looked, which leaves its slots unserved.",
+        lambda settings: settings.is_cluster,
+        r"unavailable: ",
+        r"leave (\w+)\n(?=.* removed node ).* \1  Failover election won",
+    ),
     "stray-primary-outranks-the-real-one": KnownFault(
         "A replica that is promoted by hand, and has a replica and a write, grants itself an epoch and wins with it.",
         _has_sentinels,
