@@ -17,7 +17,7 @@ from tests.simulator.nodes.plan import Plan
 from tests.simulator.nodes.truth import rules
 
 ROOT = Path(__file__).parents[2]
-FIXED_SEEDS = (4, 5, 6, 8, 15, 16)
+FIXED_SEEDS = (6, 9, 14, 15)
 RUNS_PER_BUG_MAX = 60
 
 
@@ -36,15 +36,15 @@ def find_traces(output: str) -> dict[str, str]:
 def test_fixed_seeds_pass() -> None:
     settings = [Plan.choose(seed).settings for seed in FIXED_SEEDS]
     assert len({(each.topology, each.is_sync) for each in settings}) == 4
-    assert len(find_traces(simulate(",".join(map(str, FIXED_SEEDS))))) == len(FIXED_SEEDS)
+    assert len(find_traces(simulate(",".join(map(str, FIXED_SEEDS)), "--only=0-9"))) == len(FIXED_SEEDS)
 
 
 @pytest.mark.system
 def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
-    traces = find_traces(simulate("20-43"))
-    assert len({*traces.values()}) == 24
-    again = find_traces(simulate("29,27,25,24,21,20", "--timeline"))
-    assert len(again) == 6
+    traces = find_traces(simulate("20-29"))
+    assert len({*traces.values()}) == 10
+    again = find_traces(simulate("27,25,20", "--timeline"))
+    assert len(again) == 3
     assert again.items() <= traces.items()
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import PurePath
 from typing import BinaryIO, Final
 
@@ -83,18 +84,20 @@ class AofLoad:
             log.info("DB loaded from %s file %s: %.3f seconds", kind, entry.name, monotonic() - started)
 
     def _load_file(self, entry: FileEntry, is_last: bool) -> Iterator[int]:
-        path = self._files.path(entry)
+        path, adopt_id = self._files.path(entry), partial(self._adopt_id, entry)
         try:
             with HOST.open_reader(path) as file:
-                rest = aof_id = b""
+                rest = b""
                 if file.read(len(RDB_MARK)) == RDB_MARK:
                     file.seek(0)
                     load = self._create_snapshot_load(path)
                     yield from self._read_snapshot(load, file, entry.name)
-                    rest, aof_id = load.reader.leftover, load.aux.get(ID_AUX, b"")
+                    adopt_id(load.aux.get(ID_AUX, b""))
+                    rest = load.reader.leftover
                 else:
                     file.seek(0)
-                commands = _CommandReader(self._resume_stream(), entry.name, file.tell() - len(rest), self._select)
+                start = file.tell() - len(rest)
+                commands = _CommandReader(self._resume_stream(), entry.name, start, select=self._select, on_id=adopt_id)
                 reader = BlockReader(file, commands.applied)
                 yield from self._replay(reader, commands)
                 is_invalid = commands.is_malformed or reader.offset < reader.end
@@ -105,7 +108,6 @@ class AofLoad:
         except OSError as error:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
-        self._adopt_id(entry, aof_id or commands.aof_id)
         self._adopt_history(commands)
         if is_damaged:
             reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
@@ -208,8 +210,11 @@ class AofLoad:
 class _CommandReader:
     """Parses and replays the commands of one file."""
 
-    def __init__(self, client: Client, name: str, start: int, select: CommandFilter | None) -> None:
+    def __init__(
+        self, client: Client, name: str, start: int, *, select: CommandFilter | None, on_id: Callable[[bytes], None]
+    ) -> None:
         self._select = select
+        self._on_id = on_id
         self._name = name
         self._parser = RequestParser(BULK_MAX_BYTES)
         self._parser.allows_inline = False
@@ -221,7 +226,6 @@ class _CommandReader:
         """The file offset up to which commands were applied. While a transaction is open, only a lower bound."""
         self.has_skipped = self.is_malformed = False
         self.count = 0
-        self.aof_id = b""
         self._history_mark: tuple[bytes, int, int] | None = None
         """From the last history annotation: the history, its journal offset and the file offset after it."""
         self._annotated_to = 0
@@ -261,7 +265,7 @@ class _CommandReader:
                 return False
             self._annotated_to = position = self._read_offset - after
             if line.startswith(ID_MARK):
-                self.aof_id = line.removeprefix(ID_MARK)
+                self._on_id(line.removeprefix(ID_MARK))
             if line.startswith(HISTORY_MARK):
                 offset, _, history = line.removeprefix(HISTORY_MARK).partition(b" ")
                 self._history_mark = (history, int(offset[:19]), position) if offset.isdigit() else None
