@@ -156,7 +156,7 @@ class ClusterRules(Rules):
                 yield Claim.for_all_of(copy, reason)
 
     def _find_requirement(self, winner: Copy, version: Version, copy: Copy, known: ClusterNode, old: Copy) -> str:
-        """Return why a winner that is not intact had to compare its copy with another. The string is empty if it did not."""
+        """Return why a winner that is not intact had to compare its copy with another, or an empty string."""
         core = winner.data.cluster.core
         if winner.has_been_replica:
             return REQUIRED if copy.node is old.node else ""
