@@ -17,6 +17,10 @@ from .contents import Content, Reader
 from .history import ROOT, Candidates, History, Version
 
 
+Term = tuple[int, ...]
+"""Orders the leaders of a shard."""
+
+
 @dataclass
 class Promise:
     """The versions that a node must at least load."""
@@ -42,6 +46,7 @@ class Reply(NamedTuple):
     version: Version
     time_s: float
     is_synchronous: bool
+    term: Term | None
 
 
 class Report(NamedTuple):
@@ -52,10 +57,6 @@ class Report(NamedTuple):
     can_lead: bool
     has_followed: bool
     is_stopping: bool
-
-
-Term = tuple[int, ...]
-"""Orders the leaders of a shard."""
 
 
 @dataclass(eq=False)
@@ -171,7 +172,7 @@ class Copy:
         """Record the reply that is about to be added to a client's output."""
         assert client.connection is not None
         position = client.net_output_bytes + client.connection.unsent_bytes
-        reply = Reply(position, version, now_s, self.data.state.is_synchronous)
+        reply = Reply(position, version, now_s, self.data.state.is_synchronous, self.term)
         self._replies.setdefault(client, deque()).append(reply)
 
     def take_sent_replies(self) -> Iterator[Reply]:

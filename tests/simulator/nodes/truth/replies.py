@@ -11,7 +11,7 @@ from pyredis_cluster.node.execution.client import Client
 from ..world import Node, World
 from .copies import Copy, Reply
 from .history import ROOT, Version
-from .rules import PLANNED, STOPS, SYNCHRONOUS, WAIT
+from .rules import HAS_EPOCH, PLANNED, STOPS, SYNCHRONOUS, WAIT
 
 
 class Replies:
@@ -48,6 +48,8 @@ class Replies:
             self._fail("lost-write", text, SYNCHRONOUS)
         elif lost and copy.has_handed_over:
             self._fail("lost-write", text, PLANNED)
+        elif lost and settings.is_cluster and reply.term is None:
+            self._fail("lost-write", text, HAS_EPOCH)
         elif lost and self.is_overdue(copy, reply):
             self._fail("lost-write", text, STOPS)
         elif not settings.is_sync:

@@ -30,6 +30,7 @@ NO_DEADLINE = "waits only about one node timeout for a replica that is down, unl
 HANDOVER = "`SENTINEL FAILOVER` while the primary is reachable and not marked down | None"
 IN_SYNC = "Only a replica that has been in sync with it since it started is promoted"
 NO_SENTINEL_DEADLINE = "There is no deadline if the primary has persistence, but has come back empty"
+HAS_EPOCH = "A primary writes only under an epoch that it has won"
 STOPS = "after about 2 s; it has stopped by then"
 WAIT = "`WAIT 1 0` after a write returns once a replica has it."
 CONFIRMED = "until a Sentinel has [compared the copies](recovery.md#the-rule)."

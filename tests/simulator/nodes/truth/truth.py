@@ -12,7 +12,7 @@ from pyredis_cluster.node.execution.command import Command
 
 from ..machine.process import MEMORY_BYTES
 from ..world import Node, World
-from .contents import compare, describe_changes
+from .contents import compare, describe_changes, may_expire_to
 from .copies import Copy, Promise, Shard
 from .disks import Disks
 from .history import ROOT, Version, Versions
@@ -154,7 +154,9 @@ class Truth:
         before = copy.content
         self.observe(copy, write)
         if copy.content is not before and command.is_write and copy.is_primary:
-            copy.last_writes[client] = copy.settle()
+            changes = compare(before, copy.content).values()
+            if not all(may_expire_to(old, new, self._versions.now_ms) for old, new in changes):
+                copy.last_writes[client] = copy.settle()
         if not client.flags & CLIENT_TRUSTED:
             self.on_reply(copy, client, command, reply)
 
