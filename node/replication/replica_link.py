@@ -133,7 +133,6 @@ class ReplicaLink:
     def begin(self, offset: int) -> None:
         """Note that its snapshot at `offset` has begun."""
         self.state = SyncState.IN_SNAPSHOT
-        self.ack_offset = offset
         self.next_offset = None if self.snapshot_only else offset + 1
 
     def send_snapshot(self, data: bytes) -> None:

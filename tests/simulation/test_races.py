@@ -83,3 +83,19 @@ def test_slot_cannot_be_opened_once_a_manual_failover_has_fixed_its_offset(world
     for slot, action in ((0, "MIGRATING"), (16383, "IMPORTING")):
         with pytest.raises(NodeRefused, match="failover or a shutdown is in progress"):
             primary.call("CLUSTER", "SETSLOT", slot, action, other.core.myself.id)
+
+
+@simulated(topology="standalone", replicas=1, directives={"repl-diskless-sync": "no"})
+def test_wait_does_not_count_a_replica_that_has_not_loaded_its_snapshot(world: World) -> None:
+    primary, replica = world.data_nodes
+    world.network.buffer_bytes = 1 << 20
+    replica.call("REPLICAOF", "NO", "ONE")
+    with AdminConnection(primary.address, world.access) as connection:
+        connection.call("SET", "k", "v")
+        replica.call("REPLICAOF", primary.address.host, primary.address.port)
+        assert world.timeline.wait_for_line("Starting BGSAVE for SYNC", 1)
+        replica.process.freeze()
+        assert world.timeline.wait_for_line("Synchronization with replica", 1)
+        assert connection.call("WAIT", 1, 50) == 0
+        replica.process.thaw()
+        assert connection.call("WAIT", 1, 500) == 1
