@@ -16,7 +16,6 @@ from ..world import Node
 from .contents import Content, Reader
 from .history import ROOT, Candidates, History, Version
 
-
 Term = tuple[int, ...]
 """Orders the leaders of a shard."""
 
