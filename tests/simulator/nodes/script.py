@@ -80,7 +80,5 @@ def partitioned(world: World, side: Iterable[Node], others: Iterable[Node] | Non
     """Cut some nodes off from others, by default from all. The script still reaches both sides."""
     near = [node.machine for node in side]
     far = [node.machine for node in others or world.nodes if node.machine not in near]
-    paths = [*product(near, far), *product(far, near)]
-    world.network.cuts.update(paths)
-    yield
-    world.network.cuts.subtract(paths)
+    with world.network.cut([*product(near, far), *product(far, near)]):
+        yield

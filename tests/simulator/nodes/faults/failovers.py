@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack
 
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import OperatorError
@@ -18,14 +17,9 @@ def _has_failovers(settings: Settings) -> bool:
     return settings.topology != "standalone" and settings.replicas > 0
 
 
-@contextmanager
-def _cut_off(world: World, node: Node, others: list[Node]) -> Iterator[None]:
+def _cut_off(world: World, node: Node, others: list[Node]) -> AbstractContextManager[None]:
     paths = [path for other in others for path in [(node.machine, other.machine), (other.machine, node.machine)]]
-    world.network.cuts.update(paths)
-    try:
-        yield
-    finally:
-        world.network.cuts.subtract(paths)
+    return world.network.cut(paths)
 
 
 def _take_down(run: Injection, node: Node, stack: ExitStack) -> None:

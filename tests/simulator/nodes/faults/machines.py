@@ -128,9 +128,8 @@ def clock_jump(run: Injection) -> Steps:
 
 
 def _cut(run: Injection, paths: list[tuple[Machine, Machine]]) -> Steps:
-    run.world.network.cuts.update(paths)
-    yield
-    run.world.network.cuts.subtract(paths)
+    with run.world.network.cut(paths):
+        yield
 
 
 def _split(run: Injection) -> list[tuple[Machine, Machine]]:

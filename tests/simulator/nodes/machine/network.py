@@ -6,7 +6,8 @@ import enum
 import errno
 import socket
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from random import Random
@@ -52,6 +53,15 @@ class Network:
         self.listeners: dict[Address, StreamSocket] = {}
         self.datagram_sockets: dict[Address, DatagramSocket] = {}
         self.ephemeral_ports = count(32768)
+
+    @contextmanager
+    def cut(self, paths: list[tuple[Machine, Machine]]) -> Iterator[None]:
+        """Block these directions during the block."""
+        self.cuts.update(paths)
+        try:
+            yield
+        finally:
+            self.cuts.subtract(paths)
 
     def is_open(self, source: Machine, target: Machine) -> bool:
         return target.is_on and not self.cuts.get((source, target))

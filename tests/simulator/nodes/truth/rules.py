@@ -1,4 +1,4 @@
-"""Who leads a shard, and which copies the documented rule could have chosen instead.
+"""The leader of each shard, and the copies that the documented rule could have chosen instead.
 
 Each `Claim` says that a new leader must have what some copy had, and quotes the documentation that promises it.
 Writes that no claim covers may vanish.
