@@ -56,10 +56,6 @@ def _has_copies(settings: Settings) -> bool:
     return settings.replicas > 0 or settings.has_aof
 
 
-def _has_sentinels(settings: Settings) -> bool:
-    return settings.topology == "sentinel"
-
-
 BUGS = {
     # Commands
     "spop-journaled-as-sent": Bug("commands.set:spop", "client.context.journal.active", "False", _has_copies),
@@ -92,17 +88,17 @@ BUGS = {
         "sentinel.core.election:Election.consider",
         "> max(",
         ">= max(",
-        _has_sentinels,
+        lambda settings: settings.has_sentinels,
         "interrupted-failover slow-disk",
     ),
     "sentinel-forgets-its-vote": Bug(
-        "sentinel.core.conf:_dump_group", "monitor.election.vote.epoch", "0", _has_sentinels, "interrupted-failover"
+        "sentinel.core.conf:_dump_group", "monitor.election.vote.epoch", "0", lambda settings: settings.has_sentinels, "interrupted-failover"
     ),
     "sentinel-needs-no-majority": Bug(
         "sentinel.core.election:Election.winner",
         "self.votes_needed",
         "1",
-        _has_sentinels,
+        lambda settings: settings.has_sentinels,
         "interrupted-failover slow-disk",
     ),
     # Files
@@ -239,7 +235,7 @@ BUGS = {
         "replication.leadership:Leadership._reject",
         "_WAITING if is_rejected else None",
         "None",
-        _has_sentinels,
+        lambda settings: settings.has_sentinels,
         "crash blackout",
     ),
     # The gateway

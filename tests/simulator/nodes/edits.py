@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import ast
 import inspect
-from collections.abc import Iterator
-from functools import cache, reduce
+from collections.abc import Callable, Iterator
+from functools import cache, partial, reduce, wraps
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -55,6 +56,17 @@ def load_source(name: str) -> Source:
 def apply_patch(patch: Patch) -> None:
     for function, code in patch.items():
         function.__code__ = code
+
+
+def intercept(owner: object, name: str, around: Callable[..., Any]) -> None:
+    """Replace a function of a class or module for good. `around` gets the original, and then the arguments."""
+    original = getattr(owner, name)
+
+    @wraps(original)
+    def call(*args: Any, **options: Any) -> Any:
+        return around(partial(original, **options) if options else original, *args)
+
+    setattr(owner, name, call)
 
 
 def _find_definitions(scope: ast.Module | ast.ClassDef, prefix: str) -> Iterator[tuple[str, Definition]]:

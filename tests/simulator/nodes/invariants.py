@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 
-from pyredis_cluster.gossip.model.messages import TAG_BYTES, Kind, decode
-from pyredis_cluster.gossip.model.nodes_conf import load
+from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.messages import Kind, decode
+from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
+from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
 from pyredis_cluster.node.replication.leadership import LeaderState
 
-from .machine.disk import Directory, File
+from .datagrams import read_kind
+from .edits import intercept
+from .machine.disk import File
 from .machine.network import Address
 from .machine.process import Machine, Process
-from .timeline import Timeline
-from .world import CONFIG_FILE, DATA_DIRECTORY, Node, World
+from .timeline import Timeline, current_process
+from .world import CONFIG_FILE, NODES_FILE, Node, World
 
-_KIND_OFFSET = 1 + TAG_BYTES + 1
+_BALLOT_KINDS = {Kind.AUTH_ACK, Kind.PREPARE, Kind.PROMISE, Kind.SYNC_PROPOSE, Kind.SYNC_ACCEPTED}
+_LASTING_VARIABLES = "lastVoteEpoch", "durability", "inSyncSets", "removals", "learners", "promotions", "finalPositions"
 _SENTINEL_VOTES = (
     re.compile(rb"is-master-down-by-addr\r\n(?:.+\n){5}(?P<epoch>\d+)\r\n\$40\r\n(?P<leader>\w{40})"),
     re.compile(rb"\*3\r\n:[01]\r\n\$40\r\n(?P<leader>\w{40})\r\n:(?P<epoch>\d+)\r"),
@@ -23,20 +29,39 @@ _SENTINEL_VOTES = (
 
 
 class ElectionAudit:
-    """A voter votes once per epoch and has synced its vote before. A shard's epoch has one writer."""
+    """A voter syncs each vote before sending it, and stands by it, also after a restart. An epoch has one writer."""
 
     def __init__(self, world: World) -> None:
+        self._world = world
         self._fail = world.timeline.fail
-        self._nodes = world.nodes
         self._votes: dict[tuple[str, int], Address] = {}
         self._writers: dict[tuple[str, tuple[int, int]], Node] = {}
+        self._shards: dict[tuple[Address, int], str] = {}
+        """The shard for which a proposer uses an epoch."""
+        self._promises: dict[tuple[str, str], int] = {}
+        """The highest epoch that each voter has promised for each shard."""
+        intercept(ClusterCore, "__init__", self._check_restart)
 
     def on_datagram(self, source: Address, target: Address, data: bytes) -> None:
-        node = next(each for each in self._nodes if each.machine.ip == source[0])
-        if node.is_ready:
-            self._check_writer(node)
-            if data[_KIND_OFFSET] == Kind.AUTH_ACK:
-                self._check_vote(node, target, decode(data, node.data.cluster.bus.keyring).body[0])
+        node = next(each for each in self._world.nodes if each.machine.ip == source[0])
+        if not node.is_ready:
+            return
+        self._check_writer(node)
+        if (kind := read_kind(data)) not in _BALLOT_KINDS:
+            return
+        is_sync = self._world.settings.is_sync  # Only that mode needs durable promises, and a change of it voids them.
+        match kind, decode(data, node.data.cluster.bus.keyring).body:
+            case Kind.AUTH_ACK, (epoch,):
+                self._check_vote(node, target, epoch)
+            case Kind.PREPARE, (shard, epoch, _):
+                self._shards[source, epoch] = shard.hex()
+            case Kind.SYNC_PROPOSE, (packed, _):
+                sync_set = unpack_sync_set(packed)
+                self._shards[source, sync_set.epoch] = sync_set.shard_id
+            case Kind.PROMISE, (epoch, True, _) if is_sync and (target, epoch) in self._shards:
+                self._check_promise(node, self._shards[target, epoch], epoch)
+            case Kind.SYNC_ACCEPTED, (epoch, version, True, _) if is_sync and (target, epoch) in self._shards:
+                self._check_acceptance(node, self._shards[target, epoch], (epoch, version))
 
     def _check_writer(self, node: Node) -> None:
         epoch = node.data.journal.epoch
@@ -47,16 +72,51 @@ class ElectionAudit:
 
     def _check_vote(self, node: Node, candidate: Address, epoch: int) -> None:
         # The guide to the catalog: its "file holds votes, as nodes.conf does, so do not restore an old copy".
-        if (
-            self._votes.setdefault((node.core.myself.id, epoch), candidate) != candidate
-            and epoch > node.forgotten_epoch
-        ):
+        is_second = self._votes.setdefault((node.core.myself.id, epoch), candidate) != candidate
+        if is_second and epoch > node.forgotten_epoch:
             self._fail("second-vote", f"{node} votes again in epoch {epoch}")
-        directory = node.machine.disk.find(DATA_DIRECTORY)
-        assert isinstance(directory, Directory)
-        file = directory.synced_entries.get("nodes.conf")
-        if not isinstance(file, File) or not file.synced or load(file.synced.decode()).last_vote_epoch < epoch:
+        if _read_saved(node).last_vote_epoch < epoch:
             self._fail("unsaved-vote", f"{node} votes in epoch {epoch} before that is on disk")
+
+    def _check_promise(self, node: Node, shard_id: str, epoch: int) -> None:
+        self._check_promise_kept(node, shard_id, epoch)
+        self._promises[node.core.myself.id, shard_id] = epoch
+        if _read_saved(node).promises.get(shard_id, 0) < epoch and node.core.member_index.shard(shard_id):
+            self._fail("unsaved-vote", f"{node} promises epoch {epoch} before that is on disk")
+
+    def _check_acceptance(self, node: Node, shard_id: str, ballot: tuple[int, int]) -> None:
+        self._check_promise_kept(node, shard_id, ballot[0])
+        saved = [(each.epoch, each.version) for each in _read_saved(node).sync_sets if each.shard_id == shard_id]
+        if max(saved, default=(0, 0)) < ballot and node.core.member_index.shard(shard_id):
+            self._fail("unsaved-vote", f"{node} accepts the in-sync set {ballot} before that is on disk")
+
+    def _check_promise_kept(self, node: Node, shard_id: str, epoch: int) -> None:
+        promised = self._promises.get((node.core.myself.id, shard_id), 0)
+        if epoch < promised and promised not in node.forgotten_promises:
+            self._fail("broken-promise", f"{node} supports epoch {epoch} after it has promised {promised}")
+
+    def _check_restart(self, create: Callable[..., None], core: ClusterCore, *args: object) -> None:
+        """Require that a new core would save again what it has just loaded."""
+        create(core, *args)
+        process = current_process(self._world.scheduler)
+        if process.exists(NODES_FILE):
+            file = process.machine.disk.find(NODES_FILE)
+            assert isinstance(file, File)
+            before, after = _read_variables(file.data.decode()), _read_variables(core.dump())
+            names = (*_LASTING_VARIABLES, "promises") if "durability" in before else _LASTING_VARIABLES
+            if lost := [name for name in names if before.get(name, set()) - after.get(name, set())]:
+                self._fail("forgotten-state", f"{process.machine.name} has not restored {lost} from nodes.conf")
+
+
+def _read_saved(node: Node) -> SavedState:
+    content = node.machine.disk.read_synced(NODES_FILE)
+    return load(content.decode()) if content else SavedState("", {})
+
+
+def _read_variables(text: str) -> dict[str, set[str]]:
+    """Parse the last line of nodes.conf without the product's parser."""
+    _, *words = text.splitlines()[-1].split()
+    return {name: {*value.split(",")} for name, value in zip(words[::2], words[1::2], strict=True)}
 
 
 class RestartAudit:
@@ -95,10 +155,7 @@ class SentinelAudit:
     def _check_vote(self, node: Node, leader: bytes, epoch: int) -> None:
         if self._votes.setdefault((node, epoch), leader) != leader:
             self._fail("second-vote", f"{node} votes again in epoch {epoch}")
-        directory, name = node.machine.disk.split(CONFIG_FILE)
-        file = directory.synced_entries[name]
-        assert isinstance(file, File)
-        saved = re.search(rb"leader-epoch \S+ (\d+)", file.synced)
+        saved = re.search(rb"leader-epoch \S+ (\d+)", node.machine.disk.read_synced(CONFIG_FILE))
         if not saved or int(saved[1]) < epoch:
             self._fail("unsaved-vote", f"{node} votes in epoch {epoch} before that is on disk")
 

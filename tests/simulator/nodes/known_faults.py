@@ -35,14 +35,6 @@ class KnownFault(NamedTuple):
         return bool(is_similar and re.search(self.history, episode, re.DOTALL))
 
 
-def _is_slow_cluster(settings: Settings) -> bool:
-    return settings.is_slow and settings.is_cluster
-
-
-def _has_sentinels(settings: Settings) -> bool:
-    return settings.topology == "sentinel"
-
-
 _MANY_EPOCHS = r"\[\d\d+ epochs were used up meanwhile\]"
 
 KNOWN_FAULTS = {
@@ -54,21 +46,21 @@ KNOWN_FAULTS = {
     ),
     "failover-needs-fast-disks": KnownFault(
         "A ballot ends after a fixed time, so on slow machines a shard asks for one epoch after another.",
-        _is_slow_cluster,
+        lambda settings: settings.is_slow_cluster,
         r"unavailable: ",
         _MANY_EPOCHS,
     ),
     "reshard-needs-fast-disks": KnownFault(
         "A slot handoff has fixed timeouts, so on slow machines `reshard` stalls.",
-        lambda settings: _is_slow_cluster(settings) and settings.shards > 1,
-        r"stalled: reshard fails",
+        lambda settings: settings.is_slow_cluster and settings.shards > 1,
+        r"stalled: the drill (reshard|migrate-slots) fails",
         r"Slot migration \w+ to \w+ failed",
     ),
     "catalog-needs-fast-disks": KnownFault(
         "A change of the catalog has a fixed timeout, so on slow machines it fails although all nodes work.",
-        _is_slow_cluster,
-        r"stalled: a change of the catalog fails: .*(NOQUORUM|no reply)",
-        r"undisturbed-catalog-change",
+        lambda settings: settings.is_slow_cluster,
+        r"stalled: the drill change-catalog fails: .*(NOQUORUM|no reply)",
+        r"drills: change-catalog",
     ),
     "joiner-erases-its-promise": KnownFault(
         "A node that has just joined erases its first promise, so two first changes of the catalog can both be chosen.",
@@ -96,13 +88,13 @@ KNOWN_FAULTS = {
     ),
     "stray-primary-outranks-the-real-one": KnownFault(
         "A replica that is promoted by hand, and has a replica and a write, grants itself an epoch and wins with it.",
-        _has_sentinels,
+        lambda settings: settings.has_sentinels,
         r"lost-write: \w+ has taken over",
         r"stray-primary (\w+)\n.*\+selected-slave",
     ),
     "restarted-primary-leads-without-sentinel": KnownFault(
         "A restarted primary whose Sentinels are silent serves after a deadline, and overwrites later copies.",
-        _has_sentinels,
+        lambda settings: settings.has_sentinels,
         r"lost-write: (\w+) has taken over.*\n.*\n.*compared the copies",
         r"Serving without its grant",
     ),

@@ -11,7 +11,7 @@ from typing import Self
 from .faults import FAULTS
 from .settings import Settings
 
-STEPS_MIN = 24
+STEPS_MIN = 22
 SLOW_STEPS_MIN = 6
 """Slow machines idle for longer in each episode, which takes CPU time too."""
 
@@ -57,6 +57,7 @@ class Plan:
                 delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.3])) * settings.slowdown
                 hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.2])) * settings.slowdown
                 steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))
+        steps.append(Step(len(steps), next(episodes), "drills", delay_s=0, log_lines=0, hold_s=0))
         return cls(seed, settings, tuple(steps))
 
     def keep(self, numbers: Collection[int]) -> Self:

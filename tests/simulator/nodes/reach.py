@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from functools import wraps
+from functools import partial
 from pkgutil import resolve_name
 from typing import Any
 
@@ -16,6 +16,7 @@ from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.main import create_server
 from pyredis_cluster.node.server.data_node import DataNode
 
+from .edits import intercept
 from .swarm.templates import NOT_GENERATED
 from .timeline import Timeline, current_process
 from .world import World
@@ -110,9 +111,11 @@ class Reach:
         self.writes = 0
         self._world = world
         world.timeline.watchers[self] = None
-        self._watch_commands()
+        intercept(Dispatcher, "call", self._on_command)
         for name, (function, condition) in CALL_PATHS.items():
-            self._watch_calls(name, function, condition)
+            module, _, path = f"pyredis_cluster.node.{function}".partition(":")
+            class_name, _, attribute = path.rpartition(".")
+            intercept(resolve_name(f"{module}:{class_name}"), attribute, partial(self._count_call, name, condition))
 
     def on_change(self, timeline: Timeline) -> None:
         self.counts.update(name for name, text in LOG_PATHS.items() if text in timeline.lines[-1])
@@ -137,20 +140,14 @@ class Reach:
         server = next((node.server for node in self._world.nodes if node.machine is machine), None)
         return server if isinstance(server, DataNode) else None
 
-    def _watch_commands(self) -> None:
-        original = Dispatcher.call
-
-        @wraps(original)
-        def call(dispatcher: Dispatcher, client: Client, command: Command, args: list[bytes]) -> bytes:
-            if client.flags & CLIENT_TRUSTED:  # It replays what a primary has run.
-                return original(dispatcher, client, command, args)
-            keyspace = client.db.keyspace
-            dirty, reply = keyspace.dirty, original(dispatcher, client, command, args)
-            if keyspace.dirty != dirty:
-                self._count_effect(client, command)
-            return reply
-
-        Dispatcher.call = call  # type: ignore[method-assign, assignment]
+    def _on_command(
+        self, call: Callable[..., bytes], dispatcher: Dispatcher, client: Client, command: Command, args: list[bytes]
+    ) -> bytes:
+        keyspace = client.db.keyspace
+        dirty, reply = keyspace.dirty, call(dispatcher, client, command, args)
+        if keyspace.dirty != dirty and not client.flags & CLIENT_TRUSTED:  # That client replays what a primary has run.
+            self._count_effect(client, command)
+        return reply
 
     def _count_effect(self, client: Client, command: Command) -> None:
         self.counts[command.name] += 1
@@ -160,16 +157,7 @@ class Reach:
                 if condition(node, client):
                     self.counts[name] += 1
 
-    def _watch_calls(self, name: str, function: str, condition: Callable[..., object]) -> None:
-        module, _, path = f"pyredis_cluster.node.{function}".partition(":")
-        class_name, _, attribute = path.rpartition(".")
-        owner = resolve_name(f"{module}:{class_name}")
-        original = getattr(owner, attribute)
-
-        @wraps(original)
-        def call(*args: Any, **options: Any) -> Any:
-            if (node := self._find_running_node()) and condition(node, *args):
-                self.counts[name] += 1
-            return original(*args, **options)
-
-        setattr(owner, attribute, call)
+    def _count_call(self, name: str, condition: Callable[..., object], call: Callable[..., Any], *args: Any) -> Any:
+        if (node := self._find_running_node()) and condition(node, *args):
+            self.counts[name] += 1
+        return call(*args)

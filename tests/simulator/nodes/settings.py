@@ -219,6 +219,14 @@ class Settings:
         return self.topology == "cluster"
 
     @property
+    def is_slow_cluster(self) -> bool:
+        return self.is_slow and self.is_cluster
+
+    @property
+    def has_sentinels(self) -> bool:
+        return self.topology == "sentinel"
+
+    @property
     def has_aof(self) -> bool:
         return "appendonly" in self.directives
 

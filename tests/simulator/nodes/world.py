@@ -18,6 +18,7 @@ from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.nodes_conf import BUS_PORT_OFFSET
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local.sentinel import plan_group, select_settings
 from pyredis_cluster.node.config.config import Config, ConfigFileError
@@ -39,6 +40,7 @@ from .timeline import Timeline, Violation
 
 CONFIG_FILE = "/etc/node.conf"
 DATA_DIRECTORY = "/data"
+NODES_FILE = f"{DATA_DIRECTORY}/nodes.conf"
 GATEWAY_PORT = 6379
 NEIGHBOR_KEY = b"neighbor"
 RESTART_DELAY_S = 0.4
@@ -58,6 +60,7 @@ class Node:
         is_supervised: Whether it starts again after it has exited by itself.
         ready_s: When it last began to serve.
         forgotten_epoch: The last epoch in which it has cast a vote that an old file has erased.
+        forgotten_promises: Likewise, the epochs that it has promised.
     """
 
     process: Process
@@ -74,12 +77,17 @@ class Node:
         self.is_supervised = True
         self.ready_s = -inf
         self.forgotten_epoch = 0
+        self.forgotten_promises: set[int] = set()
         self._world = world
         self.arguments = [*arguments]
         world.nodes.append(self)
 
     def __repr__(self) -> str:
         return self.name
+
+    @property
+    def bus_address(self) -> tuple[str, int]:
+        return self.address.host, self.address.port + BUS_PORT_OFFSET
 
     @property
     def data(self) -> DataNode:
@@ -169,9 +177,12 @@ class Node:
         if status >= 0 and self.is_supervised:
             world.scheduler.call_later(RESTART_DELAY_S, lambda: self.start() if self.process is process else None)
 
+    def connect(self, access: Access | None = None) -> AdminConnection:
+        return AdminConnection(self.address, access or self._world.access)
+
     def call(self, *args: Any, timeout_ms: float | None = None, access: Access | None = None) -> Any:
         """Run a command on a new connection, or raise OperatorError."""
-        with AdminConnection(self.address, access or self._world.access) as connection:
+        with self.connect(access) as connection:
             return connection.call(*args, timeout_ms=timeout_ms)
 
 
@@ -201,7 +212,7 @@ class World:
         self.retired: list[Node] = []
         self.machines: list[Machine] = []
         self.data_nodes = [Node(self, f"n{index}") for index in range(settings.shards * (1 + settings.replicas))]
-        sentinels = settings.sentinel.count if settings.topology == "sentinel" else 0
+        sentinels = settings.sentinel.count if settings.has_sentinels else 0
         self.sentinels = [Node(self, f"s{index}", "--sentinel") for index in range(sentinels)]
         self.relays = [Node(self, "relay")] if settings.is_cluster and seed % 5 == 0 else []
         self.neighbors = [Node(self, f"other{index}") for index in range(2 * settings.has_neighbor)]

@@ -1,6 +1,8 @@
 """The faults and the operator's actions. Importing a module registers its faults."""
 
 from . import (
+    bus,
+    drills,
     failovers,
     machines,
     majorities,
@@ -8,7 +10,6 @@ from . import (
     neighbor,
     operations,
     planner,
-    progress,
     sentinel,
     state_files,
 )
@@ -18,6 +19,8 @@ __all__ = [
     "FAULTS",
     "Fault",
     "Injection",
+    "bus",
+    "drills",
     "failovers",
     "machines",
     "majorities",
@@ -25,7 +28,6 @@ __all__ = [
     "neighbor",
     "operations",
     "planner",
-    "progress",
     "sentinel",
     "state_files",
 ]

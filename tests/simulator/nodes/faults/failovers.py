@@ -10,7 +10,7 @@ from pyredis_cluster.errors import OperatorError
 
 from ..settings import Settings
 from ..world import Node, World
-from .injection import Injection, Steps, fault
+from .injection import FAULTS, Injection, Steps, fault
 
 
 def _has_failovers(settings: Settings) -> bool:
@@ -22,7 +22,7 @@ def _cut_off(world: World, node: Node, others: list[Node]) -> AbstractContextMan
     return world.network.cut(paths)
 
 
-def _take_down(run: Injection, node: Node, stack: ExitStack) -> None:
+def take_down(run: Injection, node: Node, stack: ExitStack) -> None:
     """Make a node useless in one of four ways, until the stack is closed."""
     way = run.rng.choice(["crash", "power cut", "freeze", "partition"])
     run.hit(node, detail=way)
@@ -48,7 +48,7 @@ def failover_with_lag(run: Injection) -> Steps:
         stack.enter_context(_cut_off(world, lagging, [primary]))
         run.load.burst()
         run.sleep_up_to(0.2)
-        _take_down(run, run.choose([primary]), stack)
+        take_down(run, run.choose([primary]), stack)
         promotion = "+switch-master" if world.sentinels else "election won"
         world.timeline.wait_for_line(promotion, 3 * world.settings.timeout_ms / 1000)
         yield
@@ -88,6 +88,12 @@ def outage(run: Injection) -> Steps:
         return next((f"without {victim}, no node serves slot {tag_slot(tag)}" for tag in unserved), None)
 
     with ExitStack() as stack:
-        _take_down(run, victim, stack)
+        take_down(run, victim, stack)
         world.wait_until("unavailable", find_unserved, 0.1)
         yield
+
+
+@fault(12, runs_alone=True, applies=lambda settings: settings.is_slow_cluster and settings.replicas)
+def slow_outage(run: Injection) -> Steps | None:
+    """Make outages more frequent on slow machines, which have few faults."""
+    return FAULTS["outage"].inject(run)

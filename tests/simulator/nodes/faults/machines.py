@@ -60,6 +60,18 @@ def power_cut(run: Injection) -> Steps:
     node.start()
 
 
+@fault(1.5, applies=_has_files)
+def crash_loop(run: Injection) -> Steps:
+    """Crash a node again while it starts or soon after, so that the next process loads what this one has left."""
+    node = run.hit_one(run.world.data_nodes)
+    for _ in range(run.rng.randint(2, 3)):
+        crash = run.rng.choice([node.machine.cut_power, partial(node.process.terminate, signal.SIGKILL)])
+        _interrupt(run, node, crash)
+        node.start()
+        run.sleep_up_to(run.rng.choice([0, 0.02, 0.2]))
+    yield
+
+
 @fault(0.7, applies=_has_files)
 def blackout(run: Injection) -> Steps:
     """Cut the power of all nodes."""

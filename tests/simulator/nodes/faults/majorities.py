@@ -93,20 +93,19 @@ def overtake_proposer(run: Injection) -> Steps:
     primaries = world.list_primaries()
     first, second = rng.sample(primaries if len(primaries) > 1 and rng.random() < 0.5 else ready, 2)
     paths = [(first.machine, second.machine), (second.machine, first.machine)] * (rng.random() < 0.7)
-    world.network.cuts.update(paths)
     run.hit(first, second)
     processes, version, threads = [first.process, second.process], read_version(second), []
-    for node, condition in (
-        (first, partial(has_accepted_change, first)),
-        (second, lambda: read_version(second) > version),
-    ):
-        node.interrupt_when(condition, node.process.freeze)
-        threads.append(world.operator.spawn("catalog", partial(run.load.catalog.change, node, rng, SETTINGS)))
-        world.scheduler.sleep(0.1 * world.settings.slowdown)
-        node.process.before_output = None
-    processes[0].thaw()
-    yield
-    world.network.cuts.subtract(paths)
+    with world.network.cut(paths):
+        for node, condition in (
+            (first, partial(has_accepted_change, first)),
+            (second, lambda: read_version(second) > version),
+        ):
+            node.interrupt_when(condition, node.process.freeze)
+            threads.append(world.operator.spawn("catalog", partial(run.load.catalog.change, node, rng, SETTINGS)))
+            world.scheduler.sleep(0.1 * world.settings.slowdown)
+            node.process.before_output = None
+        processes[0].thaw()
+        yield
     for process in (*processes, first.process, second.process):
         process.thaw()
     for thread in threads:

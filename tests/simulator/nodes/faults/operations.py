@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
@@ -63,7 +64,7 @@ def forced_failover(run: Injection) -> None:
     replica.call("CLUSTER", "FAILOVER", "FORCE")
 
 
-@fault(2, is_planned=True, applies=lambda settings: settings.topology == "sentinel")
+@fault(2, is_planned=True, applies=lambda settings: settings.has_sentinels)
 def sentinel_failover(run: Injection) -> None:
     run.hit_one(run.world.sentinels).call("SENTINEL", "FAILOVER", SERVICE_NAME)
 
@@ -153,7 +154,7 @@ def rejoin(run: Injection) -> Steps:
 @fault(0.3, is_planned=True, applies=_can_spare_a_replica)
 def drain_shard(run: Injection) -> None:
     """Move all slots of a primary, which may then become a replica of the target."""
-    source, target, _ = _plan_move(run)
+    source, target, _ = plan_move(run)
     with AdminConnection(source.address, run.world.access) as connection:
         start_job(connection, [*slots_of(source.core.myself.record.slots)], target.core.myself.id)
 
@@ -161,8 +162,9 @@ def drain_shard(run: Injection) -> None:
 # Slot migrations
 
 
-def _plan_move(run: Injection) -> tuple[Node, Node, int]:
-    primaries, slot = run.world.list_primaries(), run.rng.choice(run.load.slots)
+def plan_move(run: Injection, primaries: Sequence[Node] = ()) -> tuple[Node, Node, int]:
+    """Choose a source, a target and a slot, by default among all primaries."""
+    primaries, slot = primaries or run.world.list_primaries(), run.rng.choice(run.load.slots)
     source = run.choose([node for node in primaries if node.data.cluster.owns_all([slot])])
     if run.world.is_changing_members:  # An empty primary is about to become a replica, or to leave.
         primaries = [node for node in primaries if node.core.myself.owned]
@@ -173,7 +175,7 @@ def _plan_move(run: Injection) -> tuple[Node, Node, int]:
 
 @fault(6, is_planned=True, applies=_has_shards)
 def migrate_slots(run: Injection) -> None:
-    source, target, slot = _plan_move(run)
+    source, target, slot = plan_move(run)
     rate = run.rng.choice([(), ("MAXRATE", 5000)])
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id, *rate)
     run.load.burst()
@@ -184,8 +186,12 @@ def migrate_slots(run: Injection) -> None:
 
 @fault(0.5, is_planned=True, applies=_has_shards)
 def reshard(run: Injection) -> None:
+    _, target, slot = plan_move(run)
+    run_reshard(run, target, slot)
+
+
+def run_reshard(run: Injection, target: Node, slot: int) -> None:
     """Run the tool, which retries through failovers."""
-    _, target, slot = _plan_move(run)
     shard = next(members for members in run.world.list_shards() if target in members)
     if not run.world.settings.is_slow:  # Its target may be dissolved meanwhile, and a minute of waiting is expensive.
         resharding.STALL_TIMEOUT_S = 5
@@ -195,7 +201,7 @@ def reshard(run: Injection) -> None:
 
 @fault(1.5, is_planned=True, applies=_has_shards)
 def import_slots(run: Injection) -> None:
-    source, target, slot = _plan_move(run)
+    source, target, slot = plan_move(run)
     if run.world.settings.directives.get("min-sync-replicas") and [target] in run.world.list_shards():
         raise OperatorError("a spare would retry until it has a replica")
     target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
@@ -209,7 +215,10 @@ def import_slots(run: Injection) -> None:
 
 @fault(1.5, is_planned=True, applies=lambda settings: _has_shards(settings) and not settings.is_sync)
 def migrate_keys(run: Injection) -> None:
-    source, target, slot = _plan_move(run)
+    move_keys(run, *plan_move(run))
+
+
+def move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
     with read_topology([source.address], run.world.access) as topology:
         members = {member.address: member for member in topology.primaries}
         if not {source.address, target.address} <= members.keys():

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 
-from ..settings import Settings
 from ..world import Node
 from .injection import FAULTS, Injection, Steps, fault
 from .operations import shut_down
@@ -13,11 +12,7 @@ _STAGES = ("+vote-for-leader", "+elected-leader", "+selected-slave", "+promoted-
 _INTERRUPTIONS = ("crash", "power-cut", "freeze", "partition", "full-disk", "sentinel-failover")
 
 
-def _has_sentinels(settings: Settings) -> bool:
-    return settings.topology == "sentinel"
-
-
-@fault(6, applies=_has_sentinels)
+@fault(6, applies=lambda settings: settings.has_sentinels)
 def interrupted_failover(run: Injection) -> Steps:
     """Cause a failover, and add a fault at one of its stages. That favors the Sentinel that has just logged it."""
     world, stopped = run.world, None
@@ -36,7 +31,7 @@ def interrupted_failover(run: Injection) -> Steps:
             stopped.start()
 
 
-@fault(2, applies=_has_sentinels)
+@fault(2, applies=lambda settings: settings.has_sentinels)
 def freeze_sentinels(run: Injection) -> Steps:
     """Freeze all Sentinels for several timeouts, perhaps just after they have reconnected to a restarted group."""
     world, rng = run.world, run.rng
@@ -64,7 +59,7 @@ def _follow(replica: Node, upstream: Node) -> None:
     replica.call("REPLICAOF", upstream.address.host, upstream.address.port)
 
 
-@fault(2, is_planned=True, applies=lambda settings: _has_sentinels(settings) and settings.replicas > 1)
+@fault(2, is_planned=True, applies=lambda settings: settings.has_sentinels and settings.replicas > 1)
 def chain_replicas(run: Injection) -> None:
     """Let one replica follow another, until a Sentinel corrects that."""
     upstream = run.choose(run.world.list_replicas())
@@ -73,7 +68,7 @@ def chain_replicas(run: Injection) -> None:
     )
 
 
-@fault(3, is_planned=True, applies=_has_sentinels)
+@fault(3, is_planned=True, applies=lambda settings: settings.has_sentinels)
 def stray_primary(run: Injection) -> Steps:
     """Promote a replica by hand, perhaps with a replica of its own, and write to it. Then disturb the real primary."""
     world, rng = run.world, run.rng

@@ -9,12 +9,11 @@ from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
 from ..machine.disk import Directory, Disk, File
 from ..timeline import Violation
-from ..world import CONFIG_FILE, DATA_DIRECTORY, Node
+from ..world import CONFIG_FILE, DATA_DIRECTORY, NODES_FILE, Node
 from .injection import Injection, Steps, fault
 from .membership import add, can_empty_a_node, changing_members, remove
 from .planner import wipe
 
-NODES_FILE = f"{DATA_DIRECTORY}/nodes.conf"
 CATALOG_FILE = f"{NODES_FILE}.catalog"
 AOF_DIRECTORY = f"{DATA_DIRECTORY}/appendonlydir"
 
@@ -133,6 +132,7 @@ def old_nodes_conf(run: Injection) -> Steps:
     _replace(run, node, NODES_FILE, {"old": usable if len(current.records) > 2 else []})
     if _parse(read_file(disk, NODES_FILE)).last_vote_epoch < current.last_vote_epoch:
         node.forgotten_epoch = max(node.forgotten_epoch, current.last_vote_epoch)
+    node.forgotten_promises.update(current.promises.values())
     yield
     node.start()
 
@@ -199,7 +199,7 @@ def lost_nodes_conf(run: Injection) -> Steps:
 # sentinel.conf
 
 
-@fault(2, runs_alone=True, applies=lambda settings: settings.topology == "sentinel")
+@fault(2, runs_alone=True, applies=lambda settings: settings.has_sentinels)
 def old_sentinel_conf(run: Injection) -> Steps:
     """Restore an earlier sentinel.conf, or replace a lost one with the first, which has no ID.
 

@@ -135,6 +135,12 @@ class Disk:
             inode = inode.entries[name]
         return inode
 
+    def read_synced(self, path: str) -> bytes:
+        """Return what a power cut would certainly leave of a file, which is nothing if its name is not durable."""
+        directory, name = self.split(path)
+        file = directory.synced_entries.get(name)
+        return file.synced if isinstance(file, File) else b""
+
     def split(self, path: str) -> tuple[Directory, str]:
         head, _, name = path.rpartition("/")
         parent = self.find(head)

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from .process import Machine, Process
 
 Address = tuple[str, int]
+DatagramFilter = Callable[["DatagramSocket", Address, bytes], bytes | None]
+"""Gets a datagram's sender, recipient and content. Returns the content to deliver, or None to drop it."""
 
 RETRANSMIT_S = 0.2
 DATAGRAMS_QUEUED_MAX = 256
@@ -36,6 +38,7 @@ class Network:
         short_io_rate: The probability that a call moves only a part of the bytes that it could.
         reports_refusals: Whether a datagram to a closed port causes an ICMP error.
         cuts: The number of partitions that block each direction between two machines.
+        blocked_ports: Likewise, for the streams between a machine and a listening address.
     """
 
     def __init__(self, scheduler: Scheduler, rng: Random) -> None:
@@ -50,6 +53,8 @@ class Network:
         self.machines: dict[str, Machine] = {}
         """By IP address and by name."""
         self.cuts = Counter[tuple["Machine", "Machine"]]()
+        self.blocked_ports = Counter[tuple["Machine", Address]]()
+        self.datagram_filters: list[DatagramFilter] = []
         self.listeners: dict[Address, StreamSocket] = {}
         self.datagram_sockets: dict[Address, DatagramSocket] = {}
         self.ephemeral_ports = count(32768)
@@ -62,6 +67,23 @@ class Network:
             yield
         finally:
             self.cuts.subtract(paths)
+
+    @contextmanager
+    def block_ports(self, paths: list[tuple[Machine, Address]]) -> Iterator[None]:
+        """Hold up the connections from these machines to these addresses during the block."""
+        self.blocked_ports.update(paths)
+        try:
+            yield
+        finally:
+            self.blocked_ports -= Counter(paths)
+
+    @contextmanager
+    def filter_datagrams(self, apply: DatagramFilter) -> Iterator[None]:
+        self.datagram_filters.append(apply)
+        try:
+            yield
+        finally:
+            self.datagram_filters.remove(apply)
 
     def is_open(self, source: Machine, target: Machine) -> bool:
         return target.is_on and not self.cuts.get((source, target))
@@ -145,6 +167,10 @@ class DatagramSocket(Socket):
         network, source, target = self.network, self.machine, self.network.machines[address[0]]
         for observe in network.on_datagram:
             observe(self.address, address, data)
+        for apply in network.datagram_filters:
+            if (filtered := apply(self, address, data)) is None:
+                return
+            data = filtered
         is_mangled = network.rng.random() < source.loss_rate + target.loss_rate
         for _ in range(network.rng.choice([0, 0, 0, 2]) if is_mangled else 1):
             network.scheduler.call_later(network.draw_delay_s(source, target), partial(self._deliver, data, address))
@@ -219,7 +245,8 @@ class StreamSocket(Socket):
         network = self.network
         if self._is_released:
             return
-        if not (network.is_open(self.machine, target) and network.is_open(target, self.machine)):
+        is_open = network.is_open(self.machine, target) and network.is_open(target, self.machine)
+        if not is_open or (self.machine, (target.ip, port)) in network.blocked_ports:
             network.scheduler.call_later(RETRANSMIT_S, partial(self._shake_hands, target, port))
         elif listener := network.listeners.get((target.ip, port)):
             self.peer = StreamSocket(listener.process)
@@ -271,13 +298,18 @@ class StreamSocket(Socket):
     def _deliver(self) -> None:
         scheduler, segments, peer = self.network.scheduler, self._in_flight, self.peer
         assert peer is not None
-        if segments and not self.network.is_open(self.machine, peer.machine):
+        if segments and not self._can_reach(peer):
             scheduler.call_later(RETRANSMIT_S, self._deliver)
             return
         while segments and segments[0][0] <= scheduler.now_s + 1e-9:
             peer._receive(segments.popleft()[1])
         if segments:
             scheduler.call_later(segments[0][0] - scheduler.now_s, self._deliver)
+
+    def _can_reach(self, peer: StreamSocket) -> bool:
+        blocked = self.network.blocked_ports
+        is_blocked = blocked and ((self.machine, peer.address) in blocked or (peer.machine, self.address) in blocked)
+        return not is_blocked and self.network.is_open(self.machine, peer.machine)
 
     def _receive(self, segment: bytes | _Control) -> None:
         if segment is _Control.RST:

@@ -39,13 +39,18 @@ class Promise:
 
 
 class Reply(NamedTuple):
-    """A reply that a primary has computed from `version`. It follows `position` bytes of the client's output."""
+    """A reply that a primary has computed from `version`. It follows `position` bytes of the client's output.
+
+    Attributes:
+        staleness: How its slot differed from what another node had already acknowledged, or an empty string.
+    """
 
     position: int
     version: Version
     time_s: float
     is_synchronous: bool
     term: Term | None
+    staleness: str
 
 
 class Report(NamedTuple):
@@ -68,6 +73,7 @@ class Shard:
         imports: The version with which it has last taken each slot from another shard.
         sync_set: The last one that a leader has known to be chosen.
         proposals: The sets that have been sent to the voters, each with its proposer.
+        elected: The versions with which replicas have taken over, without being forced to.
     """
 
     history: History = field(default_factory=History)
@@ -76,7 +82,8 @@ class Shard:
     members: dict[Node, Copy] = field(default_factory=dict)
     imports: dict[int, Version] = field(default_factory=dict)
     sync_set: SyncSet | None = None
-    proposals: list[tuple[Copy, SyncSet]] = field(default_factory=list)
+    proposals: dict[tuple[Copy, SyncSet], None] = field(default_factory=dict)
+    elected: list[Version] = field(default_factory=list)
 
     @property
     def has_leader(self) -> bool:
@@ -95,6 +102,8 @@ class Copy:
         last_writes: The version that each client's last write has made.
         deposed_s: When another copy took over while this one was still serving.
         has_handed_over: Whether it has agreed to that, and so must not acknowledge any more writes.
+        ceded_slots: Those that the target of a handoff has taken from it.
+        proposal: The last in-sync set that it has sent to the voters.
     """
 
     def __init__(self, node: Node, promise: Promise, shard: Shard, now_s: float) -> None:
@@ -113,6 +122,8 @@ class Copy:
         self.has_been_replica = self.has_followed = self.has_lacked_memory = self.has_handed_over = False
         self.term: Term | None = None
         self.deposed_s = inf
+        self.ceded_slots: set[int] = set()
+        self.proposal: SyncSet | None = None
         self.reports: dict[Node, Report] = {}
         self.last_writes: dict[Client, Version] = {}
         self._replies: dict[Client, deque[Reply]] = {}
@@ -167,11 +178,11 @@ class Copy:
         can_lead = is_sound and not (state.is_shutting_down or state.is_stopping or state.is_damaged or is_learner)
         return Report(self, self.candidates if self.is_loaded else (), can_lead, self.has_followed, state.is_stopping)
 
-    def add_reply(self, client: Client, version: Version, now_s: float) -> None:
+    def add_reply(self, client: Client, version: Version, *, now_s: float, staleness: str) -> None:
         """Record the reply that is about to be added to a client's output."""
         assert client.connection is not None
         position = client.net_output_bytes + client.connection.unsent_bytes
-        reply = Reply(position, version, now_s, self.data.state.is_synchronous, self.term)
+        reply = Reply(position, version, now_s, self.data.state.is_synchronous, self.term, staleness)
         self._replies.setdefault(client, deque()).append(reply)
 
     def take_sent_replies(self) -> Iterator[Reply]:

@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
+from ..machine.disk import File
 from ..timeline import Timeline
-from ..world import World
+from ..world import DATA_DIRECTORY, World
 from .contents import compare, describe_changes
-from .copies import Copy
-from .history import ROOT, Version
+from .copies import Copy, Shard
+from .history import ROOT, Candidates, Version
+
+
+def _is_last_copy(version: Version, kept: list[Version], elected: list[Version]) -> bool:
+    """Return whether a version has acknowledged writes that are neither kept nor the tail of an election."""
+    shared = max(map(version.meet, kept), key=lambda each: each.depth)
+    is_dropped = any(version.meet(each) is not each or each is shared for each in elected)
+    return not is_dropped and any(each.is_acknowledged for each in version.since(shared))
 
 
 class Disks:
@@ -16,6 +26,8 @@ class Disks:
         self._world = world
         self._running = running
         self._saving: dict[Copy, Version] = {}
+        self._set_aside: dict[int, Candidates] = {}
+        """By the number of each such file, what its node had at the first full sync after the file was written."""
         world.timeline.watchers[self] = None
 
     def check_loaded(self, copy: Copy, previous: Copy) -> None:
@@ -27,6 +39,19 @@ class Disks:
         if not copy.may_include(required := promise.after_crash):
             lost = describe_changes(compare(required.content, copy.content))
             self._world.timeline.fail("lost-from-disk", f"{copy} has loaded {copy.lowest}, not {required}\n{lost}")
+
+    def check_set_aside(self, copy: Copy, before: Candidates, shards: list[Shard]) -> None:
+        """Require that "a node saves its copy before a full sync", unless no acknowledged write goes with that copy."""
+        directory, _ = copy.node.machine.disk.split(f"{DATA_DIRECTORY}/")
+        files = [each for name, each in directory.synced_entries.items() if name.startswith("set-aside-")]
+        saved = [self._set_aside.setdefault(each.number, before) for each in files if isinstance(each, File)]
+        # "A server without persistence syncs even if it cannot write the file."
+        is_excused = not (copy.is_persistent or self._world.settings.is_cluster)
+        kept = [*copy.candidates, *(shard.history.head for shard in shards), *chain.from_iterable(saved)]
+        elected = [each for shard in shards for each in shard.elected if copy.may_include(each)]
+        if not is_excused and all(_is_last_copy(version, kept, elected) for version in before):
+            text = f"{copy} has replaced {before[-1]} with {copy.lowest}, and has not set it aside"
+            self._world.timeline.fail("lost-copy", text)
 
     def on_acknowledged(self, copy: Copy, version: Version) -> None:
         config, aof = copy.data.config, copy.data.append_only

@@ -42,6 +42,8 @@ class Keys:
             elif command is None:
                 self._check_expired(copy, key, old, new)
                 self._add(key, _Write(new, copy.shard))
+            elif key.slot in copy.ceded_slots and key.slot not in copy.data.cluster.core.slot_map.importing:
+                self._fail("lost-write", f"{copy} has changed {key} after another shard has taken its slot")
             elif command.name == "migrate" and old is not None:
                 version.is_move = True
                 self._check_arrived(copy, old)
@@ -90,6 +92,7 @@ class Keys:
             owner, epoch = self._owners.get(slot, (leader.shard, -1))
             if myself.config_epoch > epoch and myself.owned >> slot & 1:
                 self._owners[slot] = leader.shard, myself.config_epoch
+                leader.ceded_slots.discard(slot)
                 if owner is not leader.shard:
                     yield slot, owner
 
@@ -99,9 +102,19 @@ class Keys:
 
     def check(self, slot: int, leader: Copy) -> None:
         """Compare the owner of a slot with the truth. From now on, only what it holds is true."""
-        found = {entry.key: entry for entry in leader.content if entry.key.slot == slot}
+        if difference := self.find_difference(slot, leader):
+            self._fail("wrong-data", difference)
+        self._slots[slot] = {key: [_Write(entry, leader.shard)] for key, entry in _select(leader, slot).items()}
+
+    def find_difference(self, slot: int, copy: Copy) -> str:
+        """Describe a key of which a copy has neither the last acknowledged value nor a later one, if there is any."""
+        found = _select(copy, slot)
         for key in sorted(self._slots[slot] | found):
             entry, allowed = found.get(key), [*self._list_allowed(key)]
             if entry not in allowed and not any(may_expire_to(each, entry, self._versions.now_ms) for each in allowed):
-                self._fail("wrong-data", f"{key} is {entry} on {leader}, not {allowed[0]}")
-        self._slots[slot] = {key: [_Write(entry, leader.shard)] for key, entry in found.items()}
+                return f"{key} is {entry} on {copy}, not {allowed[0]}"
+        return ""
+
+
+def _select(copy: Copy, slot: int) -> dict[Key, Entry]:
+    return {entry.key: entry for entry in copy.content if entry.key.slot == slot}

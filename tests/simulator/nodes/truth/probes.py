@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pyredis_cluster.gossip.core import ClusterCore
@@ -16,9 +15,11 @@ from pyredis_cluster.node.execution.command import Command
 from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
 from pyredis_cluster.node.networking.reactor import Reactor
+from pyredis_cluster.node.replication.replication import Replication
 from pyredis_cluster.node.storage.journal.journal import Journal
 from pyredis_cluster.node.storage.keyspace.database import Database
 
+from ..edits import intercept
 from .copies import Copy, Report
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class Probes:
         self._wrap(Dispatcher, "call", self._call)
         self._wrap(Blocking, "complete", self._complete)
         self._wrap(Replayer, "apply", self._apply)
+        self._wrap(Replication, "on_snapshot_loaded", self._replace_data)
         self._wrap(Journal, "append", self._observe_after)  # Expiry, eviction and purges are no commands.
         self._wrap(Reactor, "_flush", self._observe_after)
         self._wrap(ClusterCore, "tick", self._observe_before)
@@ -47,14 +49,12 @@ class Probes:
         self._wrap(Outbox, "_send", self._send)
 
     def _wrap(self, owner: type, name: str, probe: Callable[..., Any]) -> None:
-        original, find_copy = getattr(owner, name), self._truth.find_running_copy
+        find_copy = self._truth.find_running_copy
 
-        def method(*args: Any, **options: Any) -> Any:
-            if (copy := find_copy()) is None:
-                return original(*args, **options)
-            return probe(copy, partial(original, **options) if options else original, *args)
+        def around(original: Original, *args: Any) -> Any:
+            return original(*args) if (copy := find_copy()) is None else probe(copy, original, *args)
 
-        setattr(owner, name, method)
+        intercept(owner, name, around)
 
     @staticmethod
     def _touch(copy: Copy, original: Original, database: Database, key: bytes, *args: Any) -> Any:
@@ -85,24 +85,32 @@ class Probes:
             copy.depth -= 1
 
     def _call(self, copy: Copy, original: Original, *args: Any) -> Any:
-        _, client, command, _ = args
+        _, client, command, words = args
         is_write = command.may_write and not client.flags & CLIENT_TRUSTED
         if copy.depth:
             self._nested_writes[copy] = command if is_write else self._nested_writes.get(copy)
             return original(*args)
         reply = self._run_atomically(copy, original, *args)
         nested = self._nested_writes.pop(copy, None)
-        self._truth.on_command(copy, client, command, reply, write=command if is_write else nested)
+        self._truth.on_command(copy, client, command, words, reply, write=command if is_write else nested)
         return reply
 
     def _complete(self, copy: Copy, original: Original, blocking: Blocking, client: Client, reply: bytes) -> None:
         if client.blocked is not None and client.blocked.kind == "wait" and not copy.depth:
-            self._truth.on_reply(copy, client, client.blocked.command, reply)
+            self._truth.on_reply(copy, client, client.blocked.command, [], reply)
         original(blocking, client, reply)
 
     def _apply(self, copy: Copy, original: Original, *args: Any) -> None:
         self._run_atomically(copy, original, *args)
         self._truth.observe(copy)
+
+    def _replace_data(self, copy: Copy, original: Original, *args: Any) -> None:
+        self._truth.observe(copy)
+        before, has_keys = copy.candidates, bool(copy.content)
+        self._run_atomically(copy, original, *args)
+        self._truth.observe_data(copy)
+        if has_keys:
+            self._truth.on_overwritten(copy, before)
 
     def _send(self, copy: Copy, original: Original, outbox: Any, *args: Any) -> None:
         original(outbox, *args)
@@ -110,7 +118,7 @@ class Probes:
             self._truth.observe_data(copy)
             self._reports[message.sender, message.boot, message.sequence] = copy.report()
         if message.kind == Kind.SYNC_PROPOSE:
-            copy.shard.proposals.append((copy, unpack_sync_set(message.body[0])))
+            self._truth.on_proposed(copy, unpack_sync_set(message.body[0]))
 
     def _receive(self, copy: Copy, original: Original, core: ClusterCore, message: Message, *args: Any) -> None:
         self._observe_before(copy, original, core, message, *args)

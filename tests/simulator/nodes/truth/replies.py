@@ -6,12 +6,13 @@ from math import inf
 
 from pyredis_cluster.chaos.history import LossWindow
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
+from pyredis_cluster.gossip.model.sync_set import SyncSet
 from pyredis_cluster.node.execution.client import Client
 
 from ..world import Node, World
 from .copies import Copy, Reply
 from .history import ROOT, Version
-from .rules import HAS_EPOCH, PLANNED, STOPS, SYNCHRONOUS, WAIT
+from .rules import HAS_EPOCH, LINEARIZABLE, LISTED, PLANNED, STOPS, SYNCHRONOUS, WAIT
 
 
 class Replies:
@@ -34,6 +35,8 @@ class Replies:
         return settings.is_cluster and reply.time_s > copy.deposed_s + settings.timeout_ms / 1000
 
     def check(self, copy: Copy, reply: Reply) -> None:
+        if reply.staleness:
+            self._fail("stale-read", f"{copy} has answered at {reply.time_s:.4f}, when {reply.staleness}", LINEARIZABLE)
         if copy.shard.leader is not copy or reply.version not in copy.shard.history:
             self._check_stale(copy, reply)
         elif reply.is_synchronous and self._world.settings.is_sync:
@@ -58,11 +61,17 @@ class Replies:
             self._add_window((0, SLOT_COUNT - 1), lost[0].time_s if lost else reply.time_s, [copy.node])
 
     def _check_replicated(self, leader: Copy, version: Version) -> None:
-        chosen = leader.data.cluster.core.leadership.chosen
+        """Check the chosen set, and any later one that the voters may choose."""
+        if (chosen := leader.data.cluster.core.leadership.chosen) is not None:
+            self.check_members(leader, chosen, version)
+            if leader.proposal is not None and leader.proposal.supersedes(chosen):
+                self.check_members(leader, leader.proposal, version)
+
+    def check_members(self, leader: Copy, sync_set: SyncSet, acknowledged: Version) -> None:
         for copy in leader.shard.members.values():
-            if chosen and copy.is_in_sync_by(chosen) and not copy.may_include(version):
-                text = f"{leader} has acknowledged {version}, but {copy} has {copy.lowest}"
-                self._fail("unreplicated-reply", text, SYNCHRONOUS)
+            if copy is not leader and copy.is_in_sync_by(sync_set) and not copy.may_include(acknowledged):
+                text = f"{leader} has acknowledged {acknowledged}, and lists {copy}, which has {copy.lowest}"
+                self._fail("unreplicated-reply", text, LISTED)
 
     def check_wait(self, copy: Copy, client: Client, name: str, counts: list[int], others: list[Copy]) -> None:
         """Check the numbers in a reply to WAIT or WAITAOF, given all other copies that there have been."""

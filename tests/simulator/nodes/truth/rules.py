@@ -22,6 +22,8 @@ from .history import Candidates, Version
 
 PLANNED = "Planned failovers, rolling restarts and slot migrations lose no acknowledged write."
 SYNCHRONOUS = "an acknowledged write survives as long as one in-sync copy does."
+LINEARIZABLE = "operations on primaries are linearizable"
+LISTED = "Every listed incarnation therefore has every committed write."
 LATEST = "decides which copy of a shard survives: the one with the latest data."
 ASKS = "a replica asks the other replicas for their positions, and waits at least 60 ms for those that are not marked"
 FINAL = "it publishes its final position, and no replica with less is elected while it is down."
@@ -83,6 +85,10 @@ class Rules:
         """Allow the loss of "whatever that replica lacks"."""
         self._forced_s[node] = self._now_s
 
+    def may_drop_tail(self, winner: Copy) -> bool:
+        """Return whether the writes that a new leader lacks need not be set aside."""
+        return False
+
     def find_shard_id(self, data: DataNode) -> str:
         return ""
 
@@ -104,6 +110,13 @@ def _is_intact(winner: Copy, version: Version, shard: Shard, reports: list[Repor
 
 
 class ClusterRules(Rules):
+    def _is_forced(self, winner: Copy) -> bool:
+        return self._now_s <= self._forced_s.get(winner.node, -inf) + FORCE_S
+
+    def may_drop_tail(self, winner: Copy) -> bool:
+        """The new data may "lack only the tail that an election has dropped"."""
+        return winner.has_been_replica and not self._is_forced(winner)
+
     def find_shard_id(self, data: DataNode) -> str:
         return data.cluster.core.myself.record.shard_id
 
@@ -115,7 +128,7 @@ class ClusterRules(Rules):
     def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         if winner.data.state.is_synchronous and self._world.settings.is_sync:
             yield from self._list_sync_claims(shard, winner)
-        elif self._now_s > self._forced_s.get(winner.node, -FORCE_S) + FORCE_S:
+        elif not self._is_forced(winner):
             yield from self._list_async_claims(shard, winner, version)
 
     @staticmethod

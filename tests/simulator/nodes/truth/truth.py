@@ -7,6 +7,7 @@ from collections import defaultdict
 from math import inf
 from typing import NamedTuple
 
+from pyredis_cluster.gossip.model.sync_set import SyncSet
 from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
 
@@ -15,7 +16,7 @@ from ..world import Node, World
 from .contents import compare, describe_changes, may_expire_to
 from .copies import Copy, Promise, Shard
 from .disks import Disks
-from .history import ROOT, Version, Versions
+from .history import ROOT, Candidates, Version, Versions
 from .keys import Keys
 from .probes import Probes
 from .replies import Replies
@@ -134,6 +135,10 @@ class Truth:
         else:
             self._fail("diverged", f"no primary ever had the data of {copy}: {self._versions.explain(copy.content)}")
 
+    def on_overwritten(self, copy: Copy, before: Candidates) -> None:
+        """Check a full sync that has just replaced the keys of a copy."""
+        self._disks.check_set_aside(copy, before, [*self._shards.values()])
+
     def _extend(self, copy: Copy, command: Command | None) -> None:
         """Record a primary's change. It joins the shard's history only if that primary is the leader."""
         shard, parent = copy.shard, copy.settle()
@@ -145,7 +150,9 @@ class Truth:
 
     # Replies
 
-    def on_command(self, copy: Copy, client: Client, command: Command, reply: bytes, *, write: Command | None) -> None:
+    def on_command(
+        self, copy: Copy, client: Client, command: Command, args: list[bytes], reply: bytes, *, write: Command | None
+    ) -> None:
         """Take in the effect of a command, whose reply has not been added to the client's output yet.
 
         Args:
@@ -158,9 +165,9 @@ class Truth:
             if not all(may_expire_to(old, new, self._versions.now_ms) for old, new in changes):
                 copy.last_writes[client] = copy.settle()
         if not client.flags & CLIENT_TRUSTED:
-            self.on_reply(copy, client, command, reply)
+            self.on_reply(copy, client, command, args, reply)
 
-    def on_reply(self, copy: Copy, client: Client, command: Command, reply: bytes) -> None:
+    def on_reply(self, copy: Copy, client: Client, command: Command, args: list[bytes], reply: bytes) -> None:
         is_answer = reply[:1] not in (b"", b"-") and client.connection is not None and client.frontend is None
         if not (is_answer and copy.is_primary and copy.is_loaded):
             return
@@ -169,7 +176,14 @@ class Truth:
             others = [each for each in self._by_process.values() if each.node is not copy.node]
             self.replies.check_wait(copy, client, command.name, counts, others)
         elif command.is_write or command.reads_keys or command.name == "exec":
-            copy.add_reply(client, copy.settle(), self._scheduler.now_s)
+            staleness = ""
+            if (copy.shard.leader is not copy or copy.ceded_slots) and (positions := command.key_positions(args)):
+                staleness = self._find_staleness(copy, client.db.slot_of(args[positions[0]]))
+            copy.add_reply(client, copy.settle(), now_s=self._scheduler.now_s, staleness=staleness)
+
+    def _find_staleness(self, copy: Copy, slot: int) -> str:
+        is_owner = copy.shard.leader is copy and slot not in copy.ceded_slots
+        return "" if is_owner or not self._world.settings.is_sync else self._keys.find_difference(slot, copy)
 
     def _observe_replies(self, copy: Copy) -> None:
         for reply in copy.take_sent_replies():
@@ -200,8 +214,15 @@ class Truth:
                 assert source.leader is not None
                 self._observe_replies(source.leader)
                 self._keys.check(slot, copy)
+                if source.leader.data.migrations.is_handing_off:
+                    source.leader.ceded_slots.add(slot)
                 shard.imports[slot] = shard.history.head
                 self._disks.on_handoff(slot, source.leader, copy)
+
+    def on_proposed(self, copy: Copy, sync_set: SyncSet) -> None:
+        copy.proposal, copy.shard.proposals[copy, sync_set] = sync_set, None
+        if copy.shard.leader is copy and self._world.settings.is_sync:
+            self.replies.check_members(copy, sync_set, copy.shard.history.acknowledged)
 
     def _take_over(self, copy: Copy) -> None:
         """Check that a new leader is as good as any copy that could have been chosen, and drop what it lacks."""
@@ -221,6 +242,8 @@ class Truth:
             old.deposed_s = self._scheduler.now_s
             old.has_handed_over = any(claim.is_handover for claim in claims)
         shard.leader, copy.deposed_s, copy.has_handed_over = copy, inf, False
+        if self.rules.may_drop_tail(copy):
+            shard.elected.append(version)
         if version is not history.head:
             self._rewind(shard, version)
         if copy.content != version.content:

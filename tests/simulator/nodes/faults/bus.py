@@ -1,0 +1,113 @@
+"""Faults that pick single messages of a cluster's protocols. The others mostly let a protocol run to its end."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack, suppress
+from itertools import product
+
+from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.gossip.model.messages import Kind
+
+from ..datagrams import between, drop_kinds, drop_rumors, read_kind, reject
+from ..machine.network import Address
+from ..machine.scheduler import Waitable
+from ..settings import Settings
+from ..world import Node, World
+from .failovers import take_down
+from .injection import FAULTS, Injection, Steps, fault
+
+_ROUTINE_KINDS = {Kind.PING, Kind.PONG, Kind.GOSSIP, Kind.LEASE_REQUEST, Kind.LEASE_GRANT, Kind.BUSY}
+_DROPPED_KINDS = (
+    Kind.GOSSIP, Kind.REPORT, Kind.AUTH_REQUEST, Kind.AUTH_ACK, Kind.MF_OFFSET, Kind.MF_CANCEL, Kind.EPOCH_REQUEST,
+    Kind.PREPARE, Kind.PROMISE, Kind.SYNC_PROPOSE, Kind.SYNC_ACCEPTED, Kind.NOMINATE, Kind.CLAIM_ANSWER,
+    Kind.LEASE_GRANT,
+)  # fmt: skip
+_TRIGGERS = ("crash", "restart", "failover", "forced-failover", "migrate-slots", "migrate-slots")
+
+
+def _is_cluster(settings: Settings) -> bool:
+    return settings.is_cluster
+
+
+def _lose_kinds(run: Injection, node: Node, stack: ExitStack) -> None:
+    kinds, nodes = run.rng.sample(_DROPPED_KINDS, run.rng.randint(2, 6)), run.world.data_nodes
+    is_sender = run.rng.random() < 0.5
+    run.hit(node, detail=f"{'sends' if is_sender else 'gets'} no {' '.join(kind.name for kind in kinds)}")
+    ends = ([node], nodes) if is_sender else (nodes, [node])
+    stack.enter_context(run.world.network.filter_datagrams(between(*ends, drop_kinds(kinds))))
+
+
+def _lose_updates(run: Injection, node: Node, stack: ExitStack) -> None:
+    """Leave some nodes with an old view of the cluster, although they answer probes."""
+    network, others = run.world.network, [each for each in run.world.data_nodes if each is not node]
+    side = [node, *run.rng.sample(others, run.rng.randrange(len(others) or 1))]
+    sources, targets = run.rng.sample([side, [each for each in others if each not in side]], 2)
+    run.hit(*targets, detail=f"get no updates from {sources}")
+    stack.enter_context(network.filter_datagrams(between(sources, targets, drop_rumors)))
+    pairs = [*product(sources, targets), *product(targets, sources)]
+    stack.enter_context(network.block_ports([(near.machine, far.bus_address) for near, far in pairs]))
+
+
+def _reject_datagrams(run: Injection, node: Node, stack: ExitStack) -> None:
+    """Get a node marked as failed at once, while it runs and has its connections."""
+    run.hit(node, detail="is behind a firewall")
+    stack.enter_context(run.world.network.filter_datagrams(between(run.world.data_nodes, [node], reject)))
+
+
+def _stall_streams(run: Injection, node: Node, stack: ExitStack) -> None:
+    """Hold up the replication links and migrations of a node, but not its bus."""
+    run.hit(node, detail="has its links stalled")
+    pairs = [pair for other in run.world.data_nodes for pair in [(node, other), (other, node)]]
+    stack.enter_context(run.world.network.block_ports([(near.machine, far.address) for near, far in pairs]))
+
+
+_DISTURBANCES = (_lose_kinds, _lose_updates, _reject_datagrams, _stall_streams)
+
+
+@fault(4, applies=_is_cluster)
+def disturb_bus(run: Injection) -> Steps:
+    with ExitStack() as stack:
+        run.rng.choice(_DISTURBANCES)(run, run.choose(run.world.data_nodes), stack)
+        yield
+
+
+class _MessageCounter(Waitable):
+    """Collects the senders and recipients of the datagrams that are not routine."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self.ends: list[list[Node]] = []
+        self._world = world
+
+    def on_datagram(self, source: Address, target: Address, data: bytes) -> None:
+        if read_kind(data) not in _ROUTINE_KINDS:
+            self.ends.append([node for node in self._world.data_nodes if node.bus_address in (source, target)])
+            self.notify()
+
+
+@fault(6, applies=_is_cluster)
+def interrupted_protocol(run: Injection) -> Steps:
+    """Cause a failover or a migration, perhaps on a disturbed bus, and hit an end of one of its first messages."""
+    world, rng, messages = run.world, run.rng, _MessageCounter(run.world)
+    trigger = rng.choice([FAULTS[name] for name in _TRIGGERS if FAULTS[name].applies(world.settings)])
+
+    def start() -> None:
+        with suppress(OperatorError):
+            for _ in trigger.inject(run) or ():
+                run.sleep_up_to(1)
+
+    with ExitStack() as stack:
+        if rng.random() < 0.6:
+            rng.choice(_DISTURBANCES)(run, run.choose(world.data_nodes), stack)
+            run.load.burst()
+            run.sleep_up_to(rng.choice([0.01, 0.7]))
+        run.label += f": {trigger.name}"
+        world.network.on_datagram.append(messages.on_datagram)
+        thread, count = world.operator.spawn("trigger", start), rng.randint(1, 6 * len(world.data_nodes))
+        world.scheduler.wait(messages, lambda: len(messages.ends) >= count, world.settings.timeout_ms / 2000)
+        world.network.on_datagram.remove(messages.on_datagram)
+        if victims := [node for ends in messages.ends[-1:] for node in ends if node.is_running]:
+            rng.choice([take_down, take_down, take_down, *_DISTURBANCES])(run, rng.choice(victims), stack)
+        run.load.burst()
+        yield
+    thread.join()
