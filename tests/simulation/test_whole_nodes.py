@@ -78,7 +78,7 @@ def test_simulated_process_leaves_no_call_to_the_real_machine() -> None:
 
 def test_deliberate_bugs_fit_the_code() -> None:
     for bug in BUGS.values():
-        bug.compile()
+        bug.edit.compile()
 
 
 @pytest.mark.long

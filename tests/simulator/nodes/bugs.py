@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from .edits import Patch, apply_patch, load_source
+from .edits import Edit
 from .settings import Settings
 
 
 class Bug(NamedTuple):
-    """An edit to one function.
+    """The fields of an `Edit`, and where to look for its effect.
 
     Attributes:
-        function: Its module, a colon and its qualified name. The module is in node/, unless it starts with `gossip.`.
         applies: Selects the seeds whose configuration runs that code.
         faults: The kinds that the search makes frequent. Their times, victims and order stay random.
     """
@@ -24,20 +23,9 @@ class Bug(NamedTuple):
     applies: Callable[[Settings], object]
     faults: str = ""
 
-    def compile(self) -> Patch:
-        """Return the edited code, or raise LookupError if the edit no longer fits."""
-        module, _, name = self.function.partition(":")
-        source = load_source(module if module.startswith("gossip.") else f"node.{module}")
-        lines = source.text.splitlines(keepends=True)
-        spans = [slice(node.lineno - 1, node.end_lineno) for each, node in source.functions if each == name]
-        found = [span for span in spans for _ in range("".join(lines[span]).count(self.old))]
-        if len(found) != 1:
-            raise LookupError(f"{self.function} must contain {self.old!r} exactly once")
-        lines[found[0]] = ["".join(lines[found[0]]).replace(self.old, self.new)]
-        return source.compile("".join(lines))
-
-    def insert(self) -> None:
-        apply_patch(self.compile())
+    @property
+    def edit(self) -> Edit:
+        return Edit(self.function, self.old, self.new)
 
 
 def _syncs_alone(settings: Settings) -> bool:

@@ -75,7 +75,7 @@ def _report_failure(plan: Plan, result: Result, options: argparse.Namespace) -> 
 
 def _find_bug(name: str, seeds: Sequence[int]) -> bool:
     bug = BUGS[name]
-    bug.compile()
+    bug.edit.compile()
     plans = (Plan.choose(seed, bug.faults.split()) for seed in seeds)
     for runs, plan in enumerate((plan for plan in plans if bug.applies(plan.settings)), start=1):
         if (result := run_one(replace(plan, bug=name))).violation and not run_one(plan).violation:

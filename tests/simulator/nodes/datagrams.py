@@ -21,7 +21,7 @@ def read_kind(data: bytes) -> Kind:
 
 def between(sources: Iterable[Node], targets: Iterable[Node], apply: DatagramFilter) -> DatagramFilter:
     """Restrict a filter to the datagrams from some nodes to others."""
-    senders, recipients = {node.machine for node in sources}, {node.bus_address for node in targets}
+    senders, recipients = {node.machine for node in sources}, {node.bus_endpoint for node in targets}
     return lambda sock, to, data: apply(sock, to, data) if sock.machine in senders and to in recipients else data
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from functools import cache, partial, reduce, wraps
 from importlib import import_module
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -56,6 +56,33 @@ def load_source(name: str) -> Source:
 def apply_patch(patch: Patch) -> None:
     for function, code in patch.items():
         function.__code__ = code
+
+
+class Edit(NamedTuple):
+    """The replacement of some text in one function.
+
+    Attributes:
+        function: Its module, a colon and its qualified name. The module is in node/, unless it starts with `gossip.`.
+    """
+
+    function: str
+    old: str
+    new: str
+
+    def compile(self) -> Patch:
+        """Return the edited code, or raise LookupError if the edit no longer fits."""
+        module, _, name = self.function.partition(":")
+        source = load_source(module if module.startswith("gossip.") else f"node.{module}")
+        lines = source.text.splitlines(keepends=True)
+        spans = [slice(node.lineno - 1, node.end_lineno) for each, node in source.functions if each == name]
+        found = [span for span in spans for _ in range("".join(lines[span]).count(self.old))]
+        if len(found) != 1:
+            raise LookupError(f"{self.function} must contain {self.old!r} exactly once")
+        lines[found[0]] = ["".join(lines[found[0]]).replace(self.old, self.new)]
+        return source.compile("".join(lines))
+
+    def apply(self) -> None:
+        apply_patch(self.compile())
 
 
 def intercept(owner: object, name: str, around: Callable[..., Any]) -> None:

@@ -82,7 +82,7 @@ class Run:
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         if plan.bug:
-            BUGS[plan.bug].insert()
+            BUGS[plan.bug].edit.apply()
         self._world = world = create_world(plan.seed, plan.settings)
         self._reach = Reach(world)
         self._load = Load(world)

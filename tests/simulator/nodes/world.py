@@ -86,7 +86,11 @@ class Node:
         return self.name
 
     @property
-    def bus_address(self) -> tuple[str, int]:
+    def client_endpoint(self) -> tuple[str, int]:
+        return self.address.host, self.address.port
+
+    @property
+    def bus_endpoint(self) -> tuple[str, int]:
         return self.address.host, self.address.port + BUS_PORT_OFFSET
 
     @property

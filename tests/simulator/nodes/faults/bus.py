@@ -45,7 +45,7 @@ def _lose_updates(run: Injection, node: Node, stack: ExitStack) -> None:
     run.hit(*targets, detail=f"get no updates from {sources}")
     stack.enter_context(network.filter_datagrams(between(sources, targets, drop_rumors)))
     pairs = [*product(sources, targets), *product(targets, sources)]
-    stack.enter_context(network.block_ports([(near.machine, far.bus_address) for near, far in pairs]))
+    stack.enter_context(network.block_ports([(near.machine, far.bus_endpoint) for near, far in pairs]))
 
 
 def _reject_datagrams(run: Injection, node: Node, stack: ExitStack) -> None:
@@ -58,7 +58,7 @@ def _stall_streams(run: Injection, node: Node, stack: ExitStack) -> None:
     """Hold up the replication links and migrations of a node, but not its bus."""
     run.hit(node, detail="has its links stalled")
     pairs = [pair for other in run.world.data_nodes for pair in [(node, other), (other, node)]]
-    stack.enter_context(run.world.network.block_ports([(near.machine, far.address) for near, far in pairs]))
+    stack.enter_context(run.world.network.block_ports([(near.machine, far.client_endpoint) for near, far in pairs]))
 
 
 _DISTURBANCES = (_lose_kinds, _lose_updates, _reject_datagrams, _stall_streams)
@@ -81,7 +81,7 @@ class _MessageCounter(Waitable):
 
     def on_datagram(self, source: Address, target: Address, data: bytes) -> None:
         if read_kind(data) not in _ROUTINE_KINDS:
-            self.ends.append([node for node in self._world.data_nodes if node.bus_address in (source, target)])
+            self.ends.append([node for node in self._world.data_nodes if node.bus_endpoint in (source, target)])
             self.notify()
 
 

@@ -42,6 +42,7 @@ class Reply(NamedTuple):
     """A reply that a primary has computed from `version`. It follows `position` bytes of the client's output.
 
     Attributes:
+        is_routed: Whether its command writes or has keys. A node that is cut off still answers the others.
         staleness: How its slot differed from what another node had already acknowledged, or an empty string.
     """
 
@@ -50,6 +51,7 @@ class Reply(NamedTuple):
     time_s: float
     is_synchronous: bool
     term: Term | None
+    is_routed: bool
     staleness: str
 
 
@@ -178,11 +180,11 @@ class Copy:
         can_lead = is_sound and not (state.is_shutting_down or state.is_stopping or state.is_damaged or is_learner)
         return Report(self, self.candidates if self.is_loaded else (), can_lead, self.has_followed, state.is_stopping)
 
-    def add_reply(self, client: Client, version: Version, *, now_s: float, staleness: str) -> None:
+    def add_reply(self, client: Client, version: Version, *, now_s: float, is_routed: bool, staleness: str) -> None:
         """Record the reply that is about to be added to a client's output."""
         assert client.connection is not None
         position = client.net_output_bytes + client.connection.unsent_bytes
-        reply = Reply(position, version, now_s, self.data.state.is_synchronous, self.term, staleness)
+        reply = Reply(position, version, now_s, self.data.state.is_synchronous, self.term, is_routed, staleness)
         self._replies.setdefault(client, deque()).append(reply)
 
     def take_sent_replies(self) -> Iterator[Reply]:

@@ -16,7 +16,7 @@ def _is_last_copy(version: Version, kept: list[Version], elected: list[Version])
     """Return whether a version has acknowledged writes that are neither kept nor the tail of an election."""
     shared = max(map(version.meet, kept), key=lambda each: each.depth)
     is_dropped = any(version.meet(each) is not each or each is shared for each in elected)
-    return not is_dropped and any(each.is_acknowledged for each in version.since(shared))
+    return not is_dropped and any(each.is_write and each.is_acknowledged for each in version.since(shared))
 
 
 class Disks:

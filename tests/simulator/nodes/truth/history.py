@@ -14,6 +14,7 @@ class Version:
 
     Attributes:
         depth: Its distance from the root, which is empty.
+        is_write: Whether a client's command has made the change.
         is_move: Whether a migration has made the change, so that the keys are older than the version.
         is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.
     """
@@ -24,6 +25,7 @@ class Version:
     depth: int = 0
     time_s: float = 0
     writer: str = ""
+    is_write: bool = False
     is_move: bool = False
     is_acknowledged: bool = False
 

@@ -47,7 +47,7 @@ class Keys:
             elif command.name == "migrate" and old is not None:
                 version.is_move = True
                 self._check_arrived(copy, old)
-            else:
+            elif self._is_served_by(copy, key.slot) or self._is_allowed(key, old):
                 if command.name == "restore-asking":
                     version.is_move, self._arrivals[key] = True, new
                 self._add(key, _Write(new, copy.shard, version if version in copy.shard.history else None))
@@ -71,6 +71,16 @@ class Keys:
             yield write.entry
             if write.version is not None and write.version.is_acknowledged:
                 return
+
+    def _is_allowed(self, key: Key, entry: Entry | None) -> bool:
+        now_ms = self._versions.now_ms
+        return any(each is entry or may_expire_to(each, entry, now_ms) for each in self._list_allowed(key))
+
+    def _is_served_by(self, copy: Copy, slot: int) -> bool:
+        """Return whether a primary's keys of a slot are checked. Otherwise a write could hide a wrong value."""
+        owner, _ = self._owners.get(slot, (copy.shard, 0))
+        is_owner = owner is copy.shard or slot in copy.data.cluster.core.slot_map.importing
+        return is_owner and copy.shard.leader is copy
 
     def _check_expired(self, copy: Copy, key: Key, old: Entry | None, new: Entry | None) -> None:
         # "eviction deletes acknowledged data", but the seeds' policies choose only keys with a TTL.
@@ -110,9 +120,8 @@ class Keys:
         """Describe a key of which a copy has neither the last acknowledged value nor a later one, if there is any."""
         found = _select(copy, slot)
         for key in sorted(self._slots[slot] | found):
-            entry, allowed = found.get(key), [*self._list_allowed(key)]
-            if entry not in allowed and not any(may_expire_to(each, entry, self._versions.now_ms) for each in allowed):
-                return f"{key} is {entry} on {copy}, not {allowed[0]}"
+            if not self._is_allowed(key, entry := found.get(key)):
+                return f"{key} is {entry} on {copy}, not {self._list_writes(key)[-1].entry}"
         return ""
 
 

@@ -106,11 +106,9 @@ class Probes:
 
     def _replace_data(self, copy: Copy, original: Original, *args: Any) -> None:
         self._truth.observe(copy)
-        before, has_keys = copy.candidates, bool(copy.content)
+        before = copy.candidates if copy.content else ()
         self._run_atomically(copy, original, *args)
-        self._truth.observe_data(copy)
-        if has_keys:
-            self._truth.on_overwritten(copy, before)
+        self._truth.on_full_sync(copy, before)
 
     def _send(self, copy: Copy, original: Original, outbox: Any, *args: Any) -> None:
         original(outbox, *args)

@@ -32,7 +32,7 @@ class Replies:
     def is_overdue(self, copy: Copy, reply: Reply) -> bool:
         """Return whether a primary has run a command when it should long have noticed its replacement."""
         settings = self._world.settings
-        return settings.is_cluster and reply.time_s > copy.deposed_s + settings.timeout_ms / 1000
+        return settings.is_cluster and reply.is_routed and reply.time_s > copy.deposed_s + settings.timeout_ms / 1000
 
     def check(self, copy: Copy, reply: Reply) -> None:
         if reply.staleness:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from pyredis_cluster.gossip.model.sync_set import SyncSet
 from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.storage.keyspace.database import Database
 
 from ..machine.process import MEMORY_BYTES
 from ..world import Node, World
@@ -20,7 +21,7 @@ from .history import ROOT, Candidates, Version, Versions
 from .keys import Keys
 from .probes import Probes
 from .replies import Replies
-from .rules import Claim, choose_rules
+from .rules import SYNCHRONOUS, Claim, choose_rules
 
 
 class _Takeover(NamedTuple):
@@ -135,15 +136,22 @@ class Truth:
         else:
             self._fail("diverged", f"no primary ever had the data of {copy}: {self._versions.explain(copy.content)}")
 
-    def on_overwritten(self, copy: Copy, before: Candidates) -> None:
-        """Check a full sync that has just replaced the keys of a copy."""
+    def on_full_sync(self, copy: Copy, before: Candidates) -> None:
+        """Check the snapshot that a replica has just loaded. `before` is empty if the replica had no keys."""
+        self.observe_data(copy)
+        self._identify(copy)  # Another history can have the same content.
+        if not before:
+            return
         self._disks.check_set_aside(copy, before, [*self._shards.values()])
+        required = min(map(copy.shard.history.acknowledged.meet, before), key=lambda version: version.depth)
+        if self._world.settings.is_sync and not copy.may_include(required):
+            self._fail("lost-write", f'{copy} has replaced {required} with {copy.lowest}\n"{SYNCHRONOUS}"')
 
     def _extend(self, copy: Copy, command: Command | None) -> None:
         """Record a primary's change. It joins the shard's history only if that primary is the leader."""
         shard, parent = copy.shard, copy.settle()
         version = self._versions.add(parent, copy.content, time_s=self._scheduler.now_s, writer=copy.node.name)
-        copy.candidates = [version]
+        copy.candidates, version.is_write = [version], command is not None
         if shard.leader is copy and shard.history.head is parent:
             shard.history.move_to(version)
         self._keys.on_version(copy, version, command)
@@ -176,14 +184,17 @@ class Truth:
             others = [each for each in self._by_process.values() if each.node is not copy.node]
             self.replies.check_wait(copy, client, command.name, counts, others)
         elif command.is_write or command.reads_keys or command.name == "exec":
-            staleness = ""
-            if (copy.shard.leader is not copy or copy.ceded_slots) and (positions := command.key_positions(args)):
-                staleness = self._find_staleness(copy, client.db.slot_of(args[positions[0]]))
-            copy.add_reply(client, copy.settle(), now_s=self._scheduler.now_s, staleness=staleness)
+            version, positions = copy.settle(), command.key_positions(args)
+            is_routed = bool(positions) or command.is_write or copy.last_writes.get(client) is version
+            staleness = self._find_staleness(copy, client.db, args[positions[0]]) if positions else ""
+            copy.add_reply(client, version, now_s=self._scheduler.now_s, is_routed=is_routed, staleness=staleness)
 
-    def _find_staleness(self, copy: Copy, slot: int) -> str:
-        is_owner = copy.shard.leader is copy and slot not in copy.ceded_slots
-        return "" if is_owner or not self._world.settings.is_sync else self._keys.find_difference(slot, copy)
+    def _find_staleness(self, copy: Copy, database: Database, key: bytes) -> str:
+        is_leader = copy.shard.leader is copy
+        if not self._world.settings.is_sync or (is_leader and not copy.ceded_slots):
+            return ""
+        slot = database.slot_of(key)
+        return "" if is_leader and slot not in copy.ceded_slots else self._keys.find_difference(slot, copy)
 
     def _observe_replies(self, copy: Copy) -> None:
         for reply in copy.take_sent_replies():
@@ -245,7 +256,7 @@ class Truth:
         if self.rules.may_drop_tail(copy):
             shard.elected.append(version)
         if version is not history.head:
-            self._rewind(shard, version)
+            self._rewind(copy, version)
         if copy.content != version.content:
             self._extend(copy, None)
 
@@ -257,14 +268,16 @@ class Truth:
             lost = describe_changes(compare(required.content, takeover.version.content))
             self._fail("lost-write", f'{text}\n{lost}\nThe documentation says: "{claim.reason}"')
 
-    def _rewind(self, shard: Shard, version: Version) -> None:
+    def _rewind(self, leader: Copy, version: Version) -> None:
         """Replace the end of a history, perhaps with writes that an earlier leader had dropped."""
-        history = shard.history
+        shard, history = leader.shard, leader.shard.history
         kept, head = history.share_of(version), history.head
-        self._world.timeline.note("", f"[{shard.leader} leads with {version}, in place of {head}]")
+        self._world.timeline.note("", f"[{leader} leads with {version}, in place of {head}]")
         if kept.depth < history.acknowledged.depth or (version is not kept and not self._world.settings.is_sync):
             self.replies.on_lost([*head.since(kept), *version.since(kept)])
-        self._keys.on_rewind(shard, compare(head.content, version.content))
+        is_own_work = all(each.writer == leader.node.name and each.time_s > head.time_s for each in version.since(kept))
+        if kept is not head or not is_own_work:
+            self._keys.on_rewind(shard, compare(head.content, version.content))
         history.move_to(version)
         self.has_rewound = True
 

@@ -1,0 +1,669 @@
+"""Histories that only one rule of a cluster's protocols keeps safe, and that random seeds rarely produce.
+
+Each runs on whole nodes: once as they are, and once without each of its rules, when the oracle must find a violation.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from functools import partial, wraps
+from typing import Any
+
+import pytest
+from pyredis_cluster.gossip.failover import replica_migration
+from pyredis_cluster.gossip.model.messages import Kind, RumorKind
+from pyredis_cluster.node.execution.pausing import PausePurpose
+
+from tests.simulator.nodes.edits import Edit
+from tests.simulator.nodes.stage import Stage
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import Test, simulated
+
+pytestmark = pytest.mark.exhaustive
+
+VIOLATION = re.compile(
+    r"Violation: (lost-write|stale-read|unreplicated-reply|wrong-data|broken-promise|forgotten-state): "
+)
+SETS = [RumorKind.SYNC_SET]
+
+
+def history(
+    rules: Mapping[str, Edit], *, shards: int = 2, replicas: int = 1, is_sync: bool = True, **directives: object
+) -> Callable[[Callable[[Stage], None]], Test]:
+    """Make a test of a script, for the unchanged product and for each of the edits that remove a rule."""
+    directives = {name.replace("_", "-"): value for name, value in directives.items()}
+    directives = {"cluster-require-full-coverage": "no", "cluster-allow-replica-migration": "no"} | directives
+    options = {"shards": shards, "replicas": replicas, "is_sync": is_sync, "directives": directives}
+
+    def decorate(script: Callable[[Stage], None]) -> Test:
+        def play(world: World, without: str) -> None:
+            if without:
+                rules[without].apply()
+            script(stage := Stage(world))
+            stage.finish()
+
+        play.__name__, play.__doc__ = script.__name__, script.__doc__
+        run = simulated(topology="cluster", persistence="always", **options)(play)
+
+        @wraps(run)
+        def test(without: str) -> None:
+            if not without:
+                return run(without=without)
+            with pytest.raises(pytest.fail.Exception, match=VIOLATION):
+                run(without=without)
+
+        test.__wrapped__ = play  # This is how the other interpreter finds the script.
+        return pytest.mark.parametrize("without", ["", *rules], ids=lambda name: name or "unchanged")(test)
+
+    return decorate
+
+
+def in_core(function: str, old: str, new: str) -> Edit:
+    return Edit(f"gossip.{function}", old, new)
+
+
+def add_witness(stage: Stage) -> list[Node]:
+    """Return the primaries a and b, their replicas c and d, and the witness e."""
+    stage.add_witnesses(1, at=stage.nodes[0])
+    return stage.nodes
+
+
+def list_followers(leader: Node) -> set[str]:
+    return {*leader.core.leadership.followers.ids()}
+
+
+def is_primary(node: Node) -> bool:
+    return node.is_ready and node.core.myself.is_primary
+
+
+def is_leader(node: Node) -> bool:
+    return is_primary(node) and node.core.leadership.can_commit()
+
+
+trio: Any = partial(history, shards=1, replicas=2)
+
+# Sync mode: the in-sync set
+
+
+@trio(
+    {
+        "waiting for acknowledgements": in_core(
+            "durability.followers:Followers.acknowledged_offset", "in self._followers:", "in ():"
+        ),
+        "waiting until a smaller set is chosen": in_core(
+            "durability.leadership:Leadership._become_proposing",
+            "on_proposed(sync_set)",
+            "on_proposed(sync_set); self.followers.on_chosen(sync_set)",
+        ),
+    }
+)
+def test_primary_is_cut_off_while_it_shrinks_the_set(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.drop(Kind.SYNC_PROPOSE, [a], [b, c])
+    stage.stall(c)
+    stage.sleep(0.9)
+    stage.kill(a)
+    stage.sleep(0.2)
+
+
+@trio(
+    {
+        "waiting for a joiner before listing it": in_core(
+            "durability.followers:Followers.wanted_members", " and ack[1] >= follower.join_offset", ""
+        )
+    }
+)
+def test_replica_that_lags_tries_to_rejoin(stage: Stage) -> None:
+    a, _, c = stage.nodes
+    c.call("CLIENT", "PAUSE", 1800, "ALL")
+    stage.sleep(1.7)
+    stage.kill(a)
+
+
+def ignore_roles() -> None:
+    """Voters also ignore a proposer that they know to be replaced, which hides the loss of a promise."""
+    in_core("durability.acceptor:Acceptor._may_answer", "self._view.leads_shard(proposer)", "True").apply()
+
+
+@history(
+    {
+        "promises that reject lower epochs": in_core(
+            "durability.acceptor:Acceptor.accept",
+            "sync_set.epoch < self._registry.promised_epoch(sync_set.shard_id)",
+            "False",
+        ),
+        "saved promises": in_core("state.registry:Registry.__init__", "in saved.promises.items()", "in ()"),
+    }
+)
+def test_old_leader_shrinks_the_set_after_the_voters_have_promised_and_restarted(stage: Stage) -> None:
+    a, b, c, d, _ = everyone = add_witness(stage)
+    ignore_roles()
+    stage.censor(everyone, [a])
+    stage.censor([c], everyone, SETS)
+    stage.drop(Kind.SYNC_PROPOSE, [c], everyone)
+    stage.drop(Kind.SYNC_ACCEPTED, [c], [a])
+    stage.drop(Kind.PREPARE, [c], [a])
+    stage.stall(c)
+    stage.force_failover(c)
+    for voter in (b, d):
+        stage.sleep(0.05)
+        stage.kill(voter)
+        stage.start(voter)
+    stage.sleep(0.8)
+
+
+@history(
+    {
+        "replicas that copy only a leader": in_core(
+            "durability.leadership:Leadership.admit_replica",
+            "if self._started is None",
+            "return True\n        if self._started is None",
+        )
+    }
+)
+def test_stale_replica_is_elected(stage: Stage) -> None:
+    a, _, c, *_ = everyone = add_witness(stage)
+    stage.censor(everyone, [c], SETS)
+    stage.drop(Kind.SYNC_PROPOSE, [a], [c])
+    stage.stall(c)
+    stage.wait_for(lambda: not list_followers(a))
+    stage.drop(Kind.PROMISE, everyone, [c])
+    stage.sleep(0.05)
+    stage.force_failover(c)
+    stage.sleep(0.4)
+
+
+# Sync mode: restarts
+
+
+@trio(
+    {
+        "incarnations": in_core(
+            "state.registry:Registry.is_intact",
+            "(self._myself.id, self.incarnation) in known.members",
+            "self._myself.id in known.in_sync_ids()",
+        )
+    }
+)
+def test_primary_restarts_empty(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.drop(Kind.AUTH_REQUEST, [b, c], stage.nodes)
+    stage.kill(a)
+    stage.replace_data(a)
+    stage.start(a)
+    stage.sleep(0.3)
+
+
+@trio(
+    {
+        "ignoring the entries after the end of an epoch": Edit(
+            "storage.journal.epoch:DataEpoch.position", "self.end_offset is None", "True"
+        )
+    }
+)
+def test_primary_restarts_without_its_last_write(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.set_requests("none", a, b, c)
+    stage.sleep(0.05)
+    files = stage.copy_data(a)
+    a.call("SET", "k", 1)
+    stage.drop(Kind.AUTH_REQUEST, [b, c], stage.nodes)
+    stage.kill(a)
+    stage.replace_data(a, files)
+    stage.start(a)
+    stage.sleep(0.3)
+
+
+@history(
+    {
+        "saved sets": in_core("state.registry:Registry.__init__", "in saved.sync_sets", "in ()"),
+        "waiting for all members": in_core(
+            "recovery.copies:Copies._sync_before_leading",
+            "is_required=True",
+            "is_required=node is self._myself or is_in_time",
+        ),
+    }
+)
+def test_cluster_restarts_with_the_only_copy_last(stage: Stage) -> None:
+    a, b, c, d, e = add_witness(stage)
+    stage.kill(a, b, c, d, e)
+    stage.replace_data(a)
+    stage.start(a, b, d, e)
+    stage.sleep(1.5)
+
+
+@history(
+    {
+        "epochs in a position": in_core("model.position:CopyStatus.position", "self.config_epoch, self.epoch", "0, 0"),
+    }
+)
+def test_old_primary_returns_with_a_long_tail(stage: Stage) -> None:
+    a, _, c, *_ = add_witness(stage)
+    stage.stall(c)
+    stage.send(a, "SETRANGE", f"long{{{stage.key}}}", 0, "x" * 5000)
+    stage.kill(a)
+    stage.wait_for(lambda: is_leader(c))
+    stage.sleep(0.1)
+    stage.kill(c)
+    stage.start(a)
+    stage.sleep(0.3)
+
+
+@history(
+    {
+        "committing the start of an epoch first": in_core(
+            "durability.followers:Followers.acknowledged_offset", "offset >= self.epoch_offset", "True"
+        )
+    },
+    shards=1,
+    replicas=3,
+)
+def test_leader_is_erased_before_its_epoch_reaches_a_replica(stage: Stage) -> None:
+    """This is figure 8 of the Raft paper."""
+    a, b, c, d = stage.nodes
+    stage.add_witnesses(3, at=a)
+    for node in (c, d):
+        node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    stage.stall(b)
+    stage.sleep(0.05)  # Only c and d get the last write.
+    stage.set_requests("none", a, b, c, d)
+    stage.stall(c, d)
+    stage.kill(a)
+    stage.wait_for(lambda: b.core.leadership.chosen)
+    stage.hold_stream(a)
+    stage.start(a)
+    stage.sleep(0.1)
+    stage.kill(b)
+    stage.drop(Kind.PROMISE, stage.nodes, [c])
+    c.call("CONFIG", "SET", "cluster-replica-no-failover", "no")
+    stage.wait_for(lambda: is_primary(c))
+    stage.send(c, "GET", stage.key)
+    # Let d apply and acknowledge all that precedes the start of c's epoch, which takes small segments.
+    stage.world.network.buffer_bytes, read_offset = 32, c.data.journal.offset
+    pause = partial(d.data.blocking.pause, PausePurpose.CLIENT, d.data.clock.monotonic_ms + 800, writes_only=False)
+    d.interrupt_when(lambda: d.data.journal.offset >= read_offset, pause)
+    stage.unstall(b, c, d)
+    stage.heal()
+    stage.sleep(0.4)
+    stage.world.network.buffer_bytes = 1 << 20
+    stage.kill(c)
+    stage.replace_data(c)
+    stage.start(b)
+    stage.sleep(0.2)
+    stage.start(c)
+    stage.sleep(1)
+
+
+# Sync mode: leases
+
+
+@history(
+    {
+        "leases": in_core("durability.followers:Followers.lease_until_ms", "in self._followers.values()", "in ()"),
+        "waiting for the old lease to end": in_core(
+            "durability.leadership:Leadership._take_over", "self.followers.granted_until_ms", "-inf"
+        ),
+    }
+)
+def test_firewall_hides_a_primary_that_serves_reads(stage: Stage) -> None:
+    a, *_ = add_witness(stage)
+    lengthen_leases()
+    stage.set_requests("reads", a)
+    stage.sleep(0.05)
+    stage.hide_behind_firewall(a)
+    stage.sleep(0.6)
+
+
+def lengthen_leases() -> None:
+    """Make a lease outlast two failovers. Safety must not depend on its length."""
+    in_core("durability.followers:Followers.on_lease_grant", "LEASE_MS *", "20 * LEASE_MS *").apply()
+    in_core("durability.followers:Followers.on_lease_request", "+ LEASE_MS", "+ 20 * LEASE_MS").apply()
+
+
+@trio(
+    {
+        "admitting no replica while an old lease may be valid": in_core(
+            "durability.followers:Followers.wanted_members", "if can_commit", "if True"
+        )
+    },
+    cluster_node_timeout=1500,
+)
+def test_two_failovers_happen_within_one_lease(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.add_witnesses(2, at=a)
+    lengthen_leases()
+    stage.stall(c)
+    stage.wait_for(lambda: list_followers(a) == {b.core.myself.id})
+    stage.set_requests("reads", a)
+    stage.wait_for(lambda: a.core.leadership.followers.lease_until_ms() > a.core.now_ms + 750)
+    stage.drop(Kind.LEASE_REQUEST, [b], [c])
+    stage.hide_behind_firewall(a)
+    stage.force_failover(b)
+    stage.wait_for(lambda: c.core.myself.primary_id == b.core.myself.id)
+    stage.unstall(c)
+    stage.sleep(0.1)
+    stage.force_failover(c)
+    stage.sleep(0.5)
+
+
+# Sync mode: slots
+
+
+@history({"confirmed claims": in_core("durability.claims:ClaimConfirmation.is_confirmed", "return not slots", "return True")})
+def test_minority_hands_off_a_slot(stage: Stage) -> None:
+    a, b, c, d = stage.nodes
+    stage.add_witnesses(3, at=a)
+    stage.migrate_until_handoff(a, b, lambda: stage.isolate(a, b, d))
+    stage.sleep(0.1)
+    stage.force_failover(c)
+    stage.sleep(1)
+
+
+@history({})
+def test_target_is_killed_while_its_replica_misses_the_handoff(stage: Stage) -> None:
+    a, b, _, d, _ = add_witness(stage)
+    stage.migrate_until_handoff(a, b, lambda: stage.hold_stream(d))
+    stage.sleep(0.05)
+    stage.kill(b)
+    stage.sleep(0.5)
+
+
+@history(
+    {
+        "pausing reads in a handoff": Edit(
+            "cluster.migration.migrations:Migrations.pause_writes", "job.exporting and self._state.is_synchronous", "False"
+        )
+    }
+)
+def test_source_of_a_handoff_misses_the_claim(stage: Stage) -> None:
+    a, b, c, *_ = add_witness(stage)
+    c.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    stage.set_requests("reads", a)
+
+    def hide_source() -> None:
+        stage.hide_behind_firewall(a)
+        stage.cut([b], [a])
+
+    stage.migrate_until_handoff(a, b, hide_source)
+    stage.sleep(0.6)
+
+
+@history({"exporting only as a leader": in_core("admin:reserve_epoch", " or may_lack_writes", "")}, cluster_node_timeout=1500)
+def test_stale_replica_is_elected_and_exports_a_slot(stage: Stage) -> None:
+    a, b, c, *_ = everyone = add_witness(stage)
+    stage.censor(everyone, [c], SETS)
+    stage.drop(Kind.SYNC_PROPOSE, [a], [c])
+    stage.stall(c)
+    stage.wait_for(lambda: not list_followers(a))
+    stage.sleep(0.05)
+    stage.kill(a)
+    stage.drop(Kind.PROMISE, everyone, [c])
+    stage.force_failover(c)
+    stage.wait_for(lambda: is_primary(c))
+    stage.migrate(c, b)
+    stage.sleep(0.3)
+
+
+@history(
+    {
+        "waiting for an unseen claim": in_core(
+            "ownership.slot_handoff:SlotHandoff.blocks_manual_failover", "self._registry.is_sync", "False"
+        )
+    }
+)
+def test_target_is_replaced_by_force_before_its_claim_is_known(stage: Stage) -> None:
+    a, b, c, d, e = add_witness(stage)
+    stage.censor([a, b], [c, d, e])
+    stage.migrate_until_handoff(a, b, lambda: stage.hold_stream(c))
+    stage.sleep(0.03)
+    stage.force_failover(d)
+    stage.sleep(0.03)
+    stage.kill(b)
+    stage.replace_data(b)
+    stage.heal()
+    stage.sleep(1)
+
+
+@history(
+    {
+        "announcing new owners before a purge": Edit(
+            "replication.primary_link:PrimaryLink._apply", "self._shard.on_stream_record(", "("
+        )
+    }
+)
+def test_source_is_killed_after_a_handoff_that_only_it_knows_of(stage: Stage) -> None:
+    a, b, c, d, e = add_witness(stage)
+    stage.censor([a, b], [c, d, e])
+    stage.migrate(a, b)
+    stage.sleep(0.1)
+    stage.kill(a)
+    stage.sleep(0.3)
+
+
+@history(
+    {"a snapshot that names its slots": Edit("cluster.durability:Durability.on_full_sync_loaded", "_RECORD_AUX in aux", "False")}
+)
+def test_replica_copies_such_a_source(stage: Stage) -> None:
+    a, b, c, d, e = add_witness(stage)
+    stage.censor([a, b], [c, d, e])
+    stage.drop(Kind.SYNC_PROPOSE, [a], stage.nodes)
+    stage.migrate_until_handoff(a, b, lambda: stage.hold_stream(c))
+    stage.sleep(0.03)
+    stage.force_full_sync(c)
+    stage.sleep(0.3)
+    stage.kill(a)
+    stage.sleep(0.3)
+
+
+@history(
+    {
+        "keeping the keys that a successor owns": in_core(
+            "durability.leadership:Leadership.may_purge_slots_of", "not self._registry.is_sync", "True"
+        )
+    },
+    min_sync_replicas=1,
+)
+def test_old_primary_has_the_only_copy_and_hears_of_its_successor_first(stage: Stage) -> None:
+    a, b, c, d, e = add_witness(stage)
+    # A restarted primary deletes nothing until it leads, but one that was only out of contact does.
+    Edit("cluster.migration.purge:SlotPurge.run_slice", " or self.context.expiry_rule.is_halted", "").apply()
+    stage.set_requests("none", a, b, c, d)
+    stage.sleep(0.05)
+    stage.kill(a)
+    stage.wait_for(lambda: is_leader(c))
+    stage.migrate(c, b, stage.slot + 1)
+    stage.sleep(0.2)
+    stage.kill(c)
+    stage.replace_data(c)
+    stage.start(c)
+    stage.sleep(0.3)
+    stage.censor([b, d, e], [a])
+    stage.start(a)
+    stage.sleep(0.3)
+
+
+# Sync mode: members
+
+
+@history({"keeping needed copies": in_core("admin:_require_other_copy", "if is_needed:", "if False:")})
+def test_operator_forgets_the_only_copy(stage: Stage) -> None:
+    a, _, c, *_ = add_witness(stage)
+    node_id = c.core.myself.id
+    stage.kill(a, c)
+    stage.replace_data(a)
+    stage.start(a)
+    stage.sleep(0.5)
+    stage.send(a, "CLUSTER", "FORGET", node_id)
+    stage.sleep(1)
+
+
+@history({"keeping needed copies": in_core("admin:replicate", "require_spare_replica(core)", "pass")})
+def test_operator_moves_the_only_copy_to_another_shard(stage: Stage) -> None:
+    a, b, c, *_ = add_witness(stage)
+    c.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    stage.kill(a)
+    stage.replace_data(a)
+    stage.start(a)
+    stage.sleep(0.2)
+    stage.send(c, "CLUSTER", "REPLICATE", b.core.myself.id)
+    stage.sleep(1)
+    c.call("CONFIG", "SET", "cluster-replica-no-failover", "no")
+
+
+@history(
+    {
+        "keeping replicas from migrating": in_core(
+            "failover.replica_migration:ReplicaMigration.tick", "if self._registry.is_sync and", "if False and"
+        )
+    },
+    replicas=2,
+    cluster_node_timeout=3000,
+)
+def test_spare_replica_has_the_only_copy_and_does_not_know_it(stage: Stage) -> None:
+    a, b, c, d, e, f = stage.nodes
+    c.call("CONFIG", "SET", "cluster-allow-replica-migration", "yes")
+    replica_migration.MIGRATION_DELAY_MS, replica_migration.CHECK_PERIOD_MS = 300, 20
+    stage.set_requests("none", *stage.nodes)
+    stage.sleep(1)
+    stage.kill(d, f)
+    stage.sleep(0.28)
+    stage.cut([c], [a, b, e])
+    stage.cut([a, b, e], [c])
+    stage.kill(a, e)
+    stage.replace_data(a)
+    stage.replace_data(e)
+    stage.start(a, e)
+    stage.sleep(0.5)
+
+
+@trio({"a majority for FORGET": in_core("admin:_require_dispensable", "< core.view.majority()", "< 0")})
+def test_operator_forgets_the_majority(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.isolate(a)
+    stage.sleep(0.6)
+    for node in (b, c):
+        stage.send(a, "CLUSTER", "FORGET", node.core.myself.id)
+    stage.sleep(1.5)
+
+
+@trio(
+    {
+        "quorums with the same members": in_core(
+            "durability.acceptor:Acceptor._may_answer", " or membership != self._registry.membership_digest()", ""
+        )
+    }
+)
+def test_primary_misses_two_new_voters(stage: Stage) -> None:
+    a, b, _ = stage.nodes
+    d, e = stage.start_witnesses(2)
+    stage.censor(stage.nodes, [a])
+    stage.cut([d, e], [a])
+    stage.invite(d, e, at=b)
+    stage.isolate(a, b)
+    stage.sleep(1.5)
+
+
+@trio(
+    {
+        "learners that catch up with a majority": in_core(
+            "detection.convergence:ConvergenceCheck.is_reached", "if self._registry.is_sync", "if False"
+        )
+    }
+)
+def test_new_voters_miss_a_set(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    d, e = stage.start_witnesses(2)
+    stage.censor([a, b], [c, d, e], SETS)
+    stage.drop(Kind.SYNC_PROPOSE, [a], [c, d, e])
+    stage.stall(c)
+    stage.wait_for(lambda: list_followers(a) == {b.core.myself.id})
+    stage.invite(d, e, at=c)
+    stage.sleep(0.7)
+    stage.isolate(a, b)
+    stage.sleep(1.5)
+
+
+# Async mode
+
+
+@trio({"ranking the candidates": in_core("failover.election:Election._rivals", "self._manual is None", "False")}, is_sync=False)
+def test_primary_of_a_lagging_replica_is_killed(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.hold_stream(b)
+    stage.sleep(0.2)
+    stage.drop(Kind.AUTH_REQUEST, [c], [b])
+    stage.kill(a)
+    stage.sleep(0.7)
+
+
+@trio(
+    {
+        "comparing the copies": in_core(
+            "recovery.copies:Copies.before_leading", "in self.holders(self._myself)", "in [self._myself]"
+        )
+    },
+    is_sync=False,
+)
+def test_primary_restarts_empty_in_async_mode(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.drop(Kind.AUTH_REQUEST, [b, c], stage.nodes)
+    stage.kill(a)
+    stage.replace_data(a)
+    stage.start(a)
+    stage.sleep(0.3)
+
+
+@history(
+    {
+        "waiting for the release": in_core(
+            "ownership.slot_handoff:SlotHandoff._still_unreleased", "node is None or not", "True or not"
+        )
+    },
+    shards=3,
+    replicas=0,
+    is_sync=False,
+)
+def test_claim_of_a_handoff_is_lost(stage: Stage) -> None:
+    a, b, _ = stage.nodes
+    stage.migrate_until_handoff(a, b, lambda: stage.cut([b], stage.nodes))
+    stage.sleep(4)
+
+
+@history(
+    {
+        "votes for taking a slot back": in_core(
+            "ownership.epoch_reservation:EpochReservation.request_epoch", "not ballot.is_won()", "False"
+        )
+    },
+    shards=3,
+    replicas=0,
+    is_sync=False,
+)
+def test_only_the_source_misses_a_claim(stage: Stage) -> None:
+    a, b, _ = stage.nodes
+    stage.migrate_until_handoff(a, b, lambda: stage.cut(stage.nodes, [a]))
+    stage.sleep(0.002)
+    stage.isolate(a)
+    stage.sleep(4)
+
+
+@history(
+    {"config epochs in a position": in_core("model.position:CopyStatus.position", "self.config_epoch,", "1 << 62,")},
+    shards=1,
+    is_sync=False,
+)
+def test_winner_of_a_takeover_restarts_before_the_loser_has_synced(stage: Stage) -> None:
+    a, b = stage.nodes
+    stage.isolate(a)
+    stage.force_failover(b, "TAKEOVER")
+    for _ in range(2):  # Each restart wins a later epoch.
+        stage.kill(a)
+        stage.start(a)
+        stage.wait_for(lambda: a.is_ready and a.core.health.ok)
+    stage.stall(a)
+    stage.heal()
+    stage.wait_for(lambda: not is_primary(a))
+    stage.kill(b)
+    stage.start(b)
+    stage.sleep(1)
