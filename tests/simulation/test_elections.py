@@ -11,9 +11,8 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.config import ClusterConfig
 
 from tests.simulator.cluster import Simulation
-from tests.simulator.disk import DataFiles
+from tests.simulator.disk import Dataset
 from tests.simulator.hosts import SimNode
-from tests.simulator.journal import Entry
 from tests.simulator.moves import SlotMove
 
 
@@ -112,7 +111,7 @@ class ShardHistory:
         self.simulation = created(seed, self.rng.choice([3, 9]), 2, allow_replica_migration=False)
         self.last_saver = first = primaries(self.simulation)[0]
         self.nodes = [first, *replicas_of(self.simulation, first)]
-        self._snapshots = {node: DataFiles(Entry(None)) for node in self.nodes}
+        self._snapshots = {node: Dataset() for node in self.nodes}
         self._saved_configs = {node: node.nodes_file.text for node in self.nodes}
 
     def primary(self) -> SimNode:
@@ -121,7 +120,7 @@ class ShardHistory:
 
     def save(self, node: SimNode | None = None) -> None:
         self.last_saver = node or self.rng.choice(self.nodes)
-        self._snapshots[self.last_saver] = self.last_saver.data_files()
+        self._snapshots[self.last_saver] = self.last_saver.saved_data()
         self._saved_configs[self.last_saver] = self.last_saver.nodes_file.text
 
     def fail_over(self) -> None:
@@ -152,7 +151,7 @@ class ShardHistory:
         simulation.run(rng.choice([5, 500]))
         for node in self.nodes:
             simulation.crash(node)
-            node.roll_back(self._snapshots[node])
+            node.roll_back(self._snapshots[node], is_snapshot=False)
         if has_old_configs:  # Some node must still know the latest roles.
             for node in rng.sample(self.nodes, rng.randint(1, 3) if len(simulation.nodes) > 3 else 1):
                 node.nodes_file.text = self._saved_configs[node]
@@ -197,11 +196,11 @@ def test_replica_with_less_data_does_not_replace_a_primary_that_is_behind(is_fro
         admin.replicate(stale.core, primary.id, has_keys=True, now_ms=stale.clock())
         stale.apply()
     simulation.run(500)
-    snapshot = primary.data_files()
+    snapshot = primary.saved_data()
     simulation.run(500)
     for node in (primary, stale, best):
         simulation.crash(node)
-    primary.roll_back(snapshot)
+    primary.roll_back(snapshot, is_snapshot=False)
     for node in (primary, stale, best):
         simulation.restart(node)
     simulation.delays_ms = (20.0, 20.0)

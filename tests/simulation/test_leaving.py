@@ -29,7 +29,7 @@ def inject_fault(simulation: Simulation, node: SimNode, rng: Random, duration_ms
         if fault == "empty disk":
             node.lose_data()
         elif fault == "old disk":
-            node.lose_entries(3)
+            node.lose_writes(3)
         simulation.at(simulation.now_ms + duration_ms, simulation.restart, node)
 
 
@@ -46,12 +46,13 @@ def leave_shard(seed: int, *, with_faults: bool) -> list[bool]:
         on_following(copies, new_primary)
         decisions.append(copies.is_released())
         (node,) = (each for each in simulation.nodes if each.core and each.core.copies is copies)
-        for key, value in enumerate(node.head.values if copies.is_released() else ()):
-            others = (each.head.values[key] for each in simulation.nodes if each is not node)
-            assert any(each.contains(value) for each in others), f"seed {seed}: {node.index} had the last copy"
+        shard_id, own = node.data.shard_id, node.position_in(node.data.shard_id)
+        others = [each.position_in(shard_id) for each in simulation.nodes if each is not node]
+        is_kept = (node is primary and simulation.moves) or max(others) >= own
+        assert is_kept or not copies.is_released(), f"seed {seed}: {node.index} had the last copy"
 
     for _ in range(5):
-        primary.clients.run(True)
+        primary.write()
         simulation.run(50)
     if with_faults:
         inject_fault(simulation, replica, rng, rng.choice([100, 8000, 8000]))

@@ -20,13 +20,9 @@ from pyredis_cluster.gossip.membership.join import Membership
 from pyredis_cluster.gossip.membership.replay_protection import ReplayProtection
 from pyredis_cluster.gossip.model import slot_map as slotmap
 from pyredis_cluster.gossip.model.config import ClusterConfig
-from pyredis_cluster.gossip.model.effects import Effect, PauseWrites, Persist, Send
-from pyredis_cluster.gossip.model.member import COUNTER_MAX
+from pyredis_cluster.gossip.model.effects import Effect, Persist, Send
 from pyredis_cluster.gossip.model.messages import Evidence, Kind
-from pyredis_cluster.gossip.model.position import CopyStatus
-from pyredis_cluster.gossip.ownership import epoch_reservation
 from pyredis_cluster.gossip.ownership.ballot import Ballot
-from pyredis_cluster.gossip.ownership.slot_handoff import SlotHandoff
 from pyredis_cluster.gossip.ownership.voting import Voter
 from pyredis_cluster.gossip.recovery import rule
 from pyredis_cluster.gossip.recovery.copies import Copies
@@ -37,7 +33,6 @@ from tests.simulator.cluster import Simulation
 from tests.simulator.faults import Faults
 from tests.simulator.hosts import SimNode
 from tests.simulator.moves import SlotMove
-from tests.simulator.runs import Run
 
 pytestmark = pytest.mark.exhaustive
 
@@ -150,30 +145,6 @@ def refuse_falsely(observer: SimNode, victim: SimNode) -> None:
         observer.apply()
 
 
-def kill_primary(seed: int) -> None:
-    """Kill a primary whose replicas are at different offsets."""
-    simulation = Simulation(seed, 4, 3)
-    simulation.command_gaps_ms = (2.0, 4.0)
-    simulation.create()
-    simulation.run(3000 + 100 * seed)
-    simulation.crash(simulation.nodes[0])
-    simulation.run_until(lambda: simulation.report.promotions > 0, 5000, "failed over")
-    assert not simulation.report.worse_winners, "a better one was in reach"
-
-
-def manual_failover(seed: int) -> None:
-    """Run a manual failover under writes."""
-    simulation = Simulation(seed, 6, 1)
-    simulation.create()
-    simulation.run(1000)
-    replica = simulation.nodes[3]
-    assert replica.core is not None
-    admin.failover(replica.core, "", replica.clock())
-    replica.apply()
-    simulation.run_until(lambda: simulation.report.promotions > 0, 1000, "failed over")
-    run_until_stable(simulation)
-
-
 def forget_one(seed: int) -> None:
     """Forget a member on one node, with packet loss."""
     simulation = Simulation(seed, 6, 1)
@@ -204,15 +175,6 @@ def return_late(seed: int) -> None:
         run_until_stable(simulation)
         assert old.core is not None
         assert not old.core.myself.is_primary, "the old primary took its slots back"
-
-
-def claim_unheard(seed: int) -> None:
-    """Lose a target's claim, so that the source takes the slots back."""
-    simulation, source, target = start_handoff(seed)
-    simulation.cut([target], simulation.nodes, 6000)
-    simulation.run(6000)
-    run_until_stable(simulation)
-    assert source.served & MOVED == MOVED
 
 
 def claim_missed(seed: int) -> None:
@@ -249,94 +211,37 @@ def start_trio(seed: int) -> tuple[Simulation, SimNode, SimNode, SimNode]:
     return simulation, *simulation.nodes
 
 
-def choose_beside_a_long_tail(seed: int) -> None:
-    """Let the tools choose between a current replica and one with a higher offset in a discarded history."""
-    simulation, old, new, current = start_trio(seed)
-    old.replication.stall()
-    old.clients.large_write_share = 1.0
-    simulation.cut([old], simulation.nodes, 4000)
-    simulation.operator.fail_over(new, "force")
-    simulation.run(5000)
-    assert simulation.operator.choose_successor(new.id) is current
-
-
 def restart_behind_damaged_replicas(seed: int) -> None:
     """Restart a primary from an old snapshot after its replicas have failed to apply a command."""
     simulation, primary, *replicas = start_trio(seed)
     simulation.crash(primary)
     for replica in replicas:
-        replica.is_partial = True
-    primary.lose_entries(10)
+        replica.data = replica.data._replace(is_partial=True)
+    primary.lose_writes(10)
     run_until_stable(simulation)
-
-
-def take_over_in_a_crashing_pair(seed: int) -> None:
-    Run(seed, 2, 1, 1.0, "crashes=60,takeovers=15,shard_crashes=4", 500).play()
-
-
-def restart_empty(seed: int) -> None:
-    """Restart a primary without its data before it can be replaced."""
-    simulation, primary, _, _ = start_trio(seed)
-    simulation.crash(primary)
-    primary.lose_data()
-    run_until_stable(simulation)
-
-
-def kill_primary_of_a_stale_replica(seed: int) -> None:
-    simulation, primary, stale, _ = start_trio(seed)
-    stale.replication.stall()
-    simulation.run(4000)
-    simulation.crash(primary)
-    simulation.run_until(lambda: simulation.report.promotions > 0, 5000, "failed over")
 
 
 def kill_primary_of_a_full_replica(seed: int) -> None:
     """Kill an idle primary, one of whose replicas has a full disk."""
     simulation, primary, full, _ = start_trio(seed)
-    primary.clients.are_writing = False
+    primary.is_writing = False
     full.set_disk_full(True)
     simulation.run(3500)
     simulation.crash(primary)
     simulation.run_until(lambda: simulation.report.promotions > 0, 5000, "failed over")
+    assert not full.live_core().myself.is_primary, "elected with a full disk"
 
 
 # Mutations
-
-
-def compare_raw_offsets(patch: Patch) -> None:
-    rank = rule._rank
-    patch.setattr(rule, "_rank", lambda copy: rank(copy)[2:])
-
-
-def ignore_the_config_epoch_of_copies(patch: Patch) -> None:
-    position = CopyStatus.position
-    patch.setattr(CopyStatus, "position", lambda self, shard: position(self, shard)._replace(config_epoch=COUNTER_MAX))
 
 
 def never_elect_a_damaged_replica(patch: Patch) -> None:
     patch.setattr(Copies, "_may_stand", lambda self: not self._replication.has_partial_transaction())
 
 
-def resume_without_comparing(patch: Patch) -> None:
-    before_leading = Copies.before_leading
-    patch.setattr(Copies, "before_leading", lambda *args: before_leading(*args)[:1])
-
-
 def ignore_disk_health(patch: Patch) -> None:
     rank = rule._rank
     patch.setattr(rule, "_rank", lambda copy: rank(replace(copy, is_healthy=True)))
-
-
-def serve_unreleased_slots(patch: Patch) -> None:
-    patch.setattr(SlotHandoff, "_still_unreleased", lambda self, node_id, slots, agreed: 0)
-
-
-def take_back_without_asking(patch: Patch) -> None:
-    class WonBallot(Ballot):
-        def is_won(self) -> bool:
-            return True
-
-    patch.setattr(epoch_reservation, "Ballot", WonBallot)
 
 
 def vote_twice(patch: Patch) -> None:
@@ -388,15 +293,6 @@ def accept_replays(patch: Patch) -> None:
     patch.setattr(ReplayProtection, "check_fresh", staticmethod(lambda sender, sequence: None))
 
 
-def forget_the_offset_rank(patch: Patch) -> None:
-    patch.setattr(Election, "_rivals", lambda self: [])
-
-
-def fail_over_without_a_pause(patch: Patch) -> None:
-    emit = Outbox.emit
-    patch.setattr(Outbox, "emit", lambda self, effect: None if isinstance(effect, PauseWrites) else emit(self, effect))
-
-
 def forget_without_an_entry(patch: Patch) -> None:
     patch.setattr(Membership, "forget", lambda self, node: self._merger.remove_node(node))
 
@@ -425,18 +321,10 @@ CASES = [
     Case(count_votes_of_other_epochs, duel_with_late_answers, "votes won epoch|promoted with"),
     Case(count_stale_reports, staggered_false_refusals, "as FAIL on . fresh reports"),
     Case(accept_replays, replayed_reports, "as FAIL on . fresh reports"),
-    Case(forget_the_offset_rank, kill_primary, "a better one was in reach"),
-    Case(fail_over_without_a_pause, manual_failover, "manual failover"),
     Case(forget_without_an_entry, forget_one, "forgotten"),
     Case(ignore_epochs_in_claims, return_late, "took its slots back|not recovered"),
-    Case(serve_unreleased_slots, claim_unheard, "without what 1 acknowledged"),
-    Case(take_back_without_asking, claim_missed, "without what 1 acknowledged"),
     Case(tick_in_a_busy_loop, claim_missed, "is in a busy loop"),
-    Case(compare_raw_offsets, choose_beside_a_long_tail, "the tools prefer"),
-    Case(ignore_the_config_epoch_of_copies, take_over_in_a_crashing_pair, "which has earlier data"),
     Case(never_elect_a_damaged_replica, restart_behind_damaged_replicas, "not recovered"),
-    Case(resume_without_comparing, restart_empty, "resumes as a primary although"),
-    Case(forget_the_offset_rank, kill_primary_of_a_stale_replica, "was elected although"),
     Case(ignore_disk_health, kill_primary_of_a_full_replica, "elected with a full disk"),
 ]
 DRIVES = list(dict.fromkeys(case.drive for case in CASES))

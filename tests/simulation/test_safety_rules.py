@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from functools import partial, wraps
 from typing import Any
 
@@ -48,9 +49,7 @@ def history(
 
         @wraps(run)
         def test(without: str) -> None:
-            if not without:
-                return run(without=without)
-            with pytest.raises(pytest.fail.Exception, match=VIOLATION):
+            with pytest.raises(pytest.fail.Exception, match=VIOLATION) if without else nullcontext():
                 run(without=without)
 
         test.__wrapped__ = play  # This is how the other interpreter finds the script.
@@ -347,10 +346,27 @@ def test_two_failovers_happen_within_one_lease(stage: Stage) -> None:
     stage.sleep(0.5)
 
 
+@trio({})
+def test_lost_renewal_of_a_lease_is_repeated_although_no_reply_waits_for_it(stage: Stage) -> None:
+    a, _, c = stage.nodes
+    stage.set_requests("reads", a)
+    stage.sleep(0.1)
+    stage.drop(Kind.LEASE_GRANT, [c], [a])
+    stage.wait_for(lambda: a.core.leadership.followers.deadline_ms() < a.core.now_ms + 15)
+    stage.set_requests("none", a)
+    stage.sleep(0.02)
+    stage.heal()
+    for _ in range(100):
+        stage.sleep(0.01)
+        assert len(list_followers(a)) == 2
+
+
 # Sync mode: slots
 
 
-@history({"confirmed claims": in_core("durability.claims:ClaimConfirmation.is_confirmed", "return not slots", "return True")})
+@history(
+    {"confirmed claims": in_core("durability.claims:ClaimConfirmation.is_confirmed", "return not slots", "return True")}
+)
 def test_minority_hands_off_a_slot(stage: Stage) -> None:
     a, b, c, d = stage.nodes
     stage.add_witnesses(3, at=a)
@@ -372,7 +388,9 @@ def test_target_is_killed_while_its_replica_misses_the_handoff(stage: Stage) -> 
 @history(
     {
         "pausing reads in a handoff": Edit(
-            "cluster.migration.migrations:Migrations.pause_writes", "job.exporting and self._state.is_synchronous", "False"
+            "cluster.migration.migrations:Migrations.pause_writes",
+            "job.exporting and self._state.is_synchronous",
+            "False",
         )
     }
 )
@@ -389,7 +407,9 @@ def test_source_of_a_handoff_misses_the_claim(stage: Stage) -> None:
     stage.sleep(0.6)
 
 
-@history({"exporting only as a leader": in_core("admin:reserve_epoch", " or may_lack_writes", "")}, cluster_node_timeout=1500)
+@history(
+    {"exporting only as a leader": in_core("admin:reserve_epoch", " or may_lack_writes", "")}, cluster_node_timeout=1500
+)
 def test_stale_replica_is_elected_and_exports_a_slot(stage: Stage) -> None:
     a, b, c, *_ = everyone = add_witness(stage)
     stage.censor(everyone, [c], SETS)
@@ -442,7 +462,11 @@ def test_source_is_killed_after_a_handoff_that_only_it_knows_of(stage: Stage) ->
 
 
 @history(
-    {"a snapshot that names its slots": Edit("cluster.durability:Durability.on_full_sync_loaded", "_RECORD_AUX in aux", "False")}
+    {
+        "a snapshot that names its slots": Edit(
+            "cluster.durability:Durability.on_full_sync_loaded", "_RECORD_AUX in aux", "False"
+        )
+    }
 )
 def test_replica_copies_such_a_source(stage: Stage) -> None:
     a, b, c, d, e = add_witness(stage)
@@ -587,7 +611,10 @@ def test_new_voters_miss_a_set(stage: Stage) -> None:
 # Async mode
 
 
-@trio({"ranking the candidates": in_core("failover.election:Election._rivals", "self._manual is None", "False")}, is_sync=False)
+@trio(
+    {"ranking the candidates": in_core("failover.election:Election._rivals", "self._manual is None", "False")},
+    is_sync=False,
+)
 def test_primary_of_a_lagging_replica_is_killed(stage: Stage) -> None:
     a, b, c = stage.nodes
     stage.hold_stream(b)

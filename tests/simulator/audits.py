@@ -1,7 +1,7 @@
-"""Check the safety of FAIL marks and elections with a global view of the simulation.
+"""Check the safety of FAIL marks, elections and slot ownership with a global view of the simulation.
 
 The checks count delivered votes and sent failure reports themselves, so a core that miscounts cannot pass. CLUSTER
-FAILOVER TAKEOVER is exempt, because it needs no votes. `choices` and `ledger` check the data.
+FAILOVER TAKEOVER is exempt, because it needs no votes.
 """
 
 from __future__ import annotations
@@ -91,9 +91,10 @@ class Audits:
         """Check that `host` is the only winner of its epoch and had a majority."""
         simulation, core = self._simulation, host.core
         assert core is not None
-        if takeover:
-            return
         epoch = core.myself.config_epoch
+        if takeover:
+            host.took_over_epoch = epoch
+            return
         winner = self._winners.setdefault(epoch, host.id)
         assert winner == host.id, f"seed {simulation.seed}: two winners of epoch {epoch}"
         host.check_candidacy(epoch)  # A sole voter sends no request.
@@ -101,3 +102,15 @@ class Audits:
         votes = sum(voter in voters for voter in host.acks.get(epoch, ()))
         votes += host.votes.get(epoch) == host.address and host.id in voters
         assert votes > len(voters) // 2, f"seed {simulation.seed}: {votes} votes won epoch {epoch}"
+
+    # Slots
+
+    def on_served(self, host: SimNode, gained: int) -> None:
+        """Check that no other host serves the `gained` slots under the same config epoch."""
+        epoch = host.live_core().myself.config_epoch
+        for other in self._simulation.nodes:
+            if other is not host and other.served & gained and other.core is not None:
+                self._simulation.report.overlaps += 1
+                is_exempt = epoch in (host.took_over_epoch, other.took_over_epoch)
+                if other.core.myself.config_epoch == epoch and not is_exempt:
+                    self._simulation.fail(f"{host.index} and {other.index} serve the same slots under epoch {epoch}")

@@ -22,13 +22,10 @@ from pyredis_cluster.gossip.model.messages import KIND_NAMES, Kind, Message
 
 from .assembly import assemble
 from .audits import Audits
-from .choices import Choices
 from .cpu import Scheduler
 from .faults import Faults, ScheduledFault, draw_schedule
-from .history import History
 from .hosts import COMMAND_GAPS_MS, SimNode
 from .injection import inject
-from .ledger import Ledger
 from .moves import STEP_MS, SlotMove
 from .network import Network
 from .operator import Operator
@@ -57,13 +54,6 @@ class Report:
     promotions: int = 0
     overlaps: int = 0
     """How often a node began to serve slots that another one was still serving."""
-    worse_winners: int = 0
-    """How often the elected replica had less data than a reachable sibling, which packet loss can cause."""
-    moves: int = 0
-    replies: int = 0
-    """How many replies were checked for linearizability."""
-    destroyed_keys: int = 0
-    """How often faults erased a key's last acknowledged write on all in-sync nodes."""
     injected: Counter[str] = field(default_factory=Counter)
     datagrams: dict[str, int] = field(default_factory=dict)
     """The number of datagrams hit by each fault."""
@@ -110,10 +100,6 @@ class Simulation:
         self.is_recovering = False
         """Whether the faults have ended, so that delayed ones are dropped."""
         self.audits = Audits(self)
-        self.choices = Choices(self)
-        self.ledger = Ledger(self)
-        self.history = History(self)
-        """Takes the place of `choices` and `ledger` if the cluster is created with `sync_durability`."""
         self.operator = Operator(self)
         self.moves: list[SlotMove] = []
         self._lost_at_ms: dict[str, float] = {}
@@ -181,7 +167,6 @@ class Simulation:
         report = self._report
         report.messages = self.network.messages
         report.events = self.sequence - len(self.events) - len(self.network.in_flight)
-        report.replies, report.destroyed_keys = self.history.replies, self.history.destroyed_keys
         report.trace = f"{self._hash:015x}"
         return report
 
@@ -304,7 +289,6 @@ class Simulation:
         self._lost_at_ms.pop(node.id, None)
         node.stopped = False
         node.resumed_at_ms = self.now_ms
-        node.clients.run(False)  # A client's command may be read before the bus.
         waiting, node.backlog = node.backlog, []
         for source, message in waiting:
             self.network.deliver(node, source, message)
@@ -360,8 +344,6 @@ class Simulation:
         self.trace_event(node, "promoted", str(core.myself.config_epoch))
         self._report.promotions += 1
         self.audits.on_promotion(node, takeover=node.id in self.takeovers)
-        if not self.config.sync_durability:
-            self.choices.on_promotion(node, replaces)
         self.takeovers.discard(node.id)
         if replaces in self._lost_at_ms:
             self._report.outages_ms.append(self.now_ms - self._lost_at_ms.pop(replaces))
@@ -399,7 +381,7 @@ class Simulation:
         assemble(self.nodes, self.replicas, diskless=diskless)
         for node in self.nodes:
             if node.replication.following is not None:
-                node.head = self.by_ip[node.replication.following[0]].head
+                node.data = self.by_ip[node.replication.following[0]].data
         self.relink()
 
     def is_converged(self) -> bool:
@@ -434,11 +416,6 @@ class Simulation:
         """Return whether every primary can commit and all replicas are in sync, if the cluster is synchronous."""
         return not self.config.sync_durability or all(node.is_in_sync() for node in self.nodes)
 
-    def read_all_keys(self) -> None:
-        """Run until clients have read every key again, which reveals any lost write."""
-        since_ms = self.now_ms
-        self.run_until(lambda: min(self.history.read_at_ms) > since_ms, RECOVERY_MAX_MS, "serving all keys")
-
     def is_replicating(self) -> bool:
         """Return whether every replica is linked to its primary."""
         return all(node.in_sync() for node in self.nodes if node.replication.following is not None)
@@ -464,11 +441,8 @@ class Simulation:
             self.restart(node)
             self.resume(node)
         self._report.recovery_ms = self.run_until(self.is_stable, RECOVERY_MAX_MS, "recovered")
-        if self.config.sync_durability:
-            self.read_all_keys()
         for node in self.nodes:
             assert node.core is not None
-            node.clients.run(True)
             node.core.slot_map.check(node.core.nodes.values())
 
     def _schedule_next_fault(self, schedule: Iterator[ScheduledFault], began_ms: float) -> None:

@@ -10,16 +10,23 @@ from pyredis_cluster.gossip.model.effects import Persist
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.nodes_conf import load
 
-from .journal import Entry
 from .prng import Prng
 
 
-class DataFiles(NamedTuple):
-    """A saved dataset: an AOF, unless it `is_snapshot` or is missing."""
+class Dataset(NamedTuple):
+    """What a core can see of its node's data.
 
-    head: Entry
-    has_partial_transaction: bool = False
-    is_snapshot: bool = False
+    Attributes:
+        end_offset: Where the data stopped following the primary that started `epoch`, or -1.
+        is_partial: Whether it has only a part of a replicated transaction.
+    """
+
+    shard_id: str = ""
+    config_epoch: int = 0
+    epoch: int = 0
+    offset: int = 0
+    end_offset: int = -1
+    is_partial: bool = False
 
 
 class NodesFile:

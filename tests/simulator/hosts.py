@@ -1,4 +1,4 @@
-"""A simulated host: a `ClusterCore`, its disk and a model of its data plane. It mirrors `node.cluster.bus`."""
+"""A simulated host: a `ClusterCore`, its disk and the position of its data. It mirrors `node.cluster.bus`."""
 
 from __future__ import annotations
 
@@ -14,14 +14,10 @@ from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
 from pyredis_cluster.gossip.model.member import Address, NodeRecord, random_id
 from pyredis_cluster.gossip.model.messages import Message
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
-from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of
 
-from .clients import Clients
 from .cpu import Process
-from .disk import DataFiles, NodesFile
-from .journal import KEY_SLOTS, MISSING, Entry, Value
+from .disk import Dataset, NodesFile
 from .prng import Prng
-from .purge import Purge
 from .replication import Replication
 
 if TYPE_CHECKING:
@@ -29,8 +25,7 @@ if TYPE_CHECKING:
 
 BUS_PORT = 17000
 COMMAND_GAPS_MS: Final = (2.0, 500.0)
-"""The range of the log-uniform time between two commands on a host."""
-WRITE_SHARE: Final = 0.6
+"""The range of the log-uniform time between two writes on a host."""
 BACKUP_EVERY_MS: Final = 8000.0
 """The mean time between the copies that a fault can roll a disk back to."""
 
@@ -80,50 +75,41 @@ class SimNode(LocalReplication):
         self._handlers = self._effect_handlers()
         self._shard = ""
         self.role_changes = 0
-        self.stop_version = -1
-        """The version of the record with which it has announced a shutdown while serving, or -1."""
-        self.loaded_at_ms = self.promoted_at_ms = -inf
         self.load_ms = 0.0
         """How long it takes to load its data after a start."""
-        self._is_loading = self._has_led = False
-        self.head = Entry(None)
-        """The end of the journal: in memory while the process is up, and otherwise on disk."""
-        self.is_partial = False
-        """Whether it has applied only part of a replicated transaction."""
-        self.losses = 0
-        """The permitted losses that its next entry adds to `Truth.losses`."""
-        self.backup = DataFiles(self.head)
+        self._is_loading = False
+        self.is_writing = True
+        """Whether it has clients that write."""
+        self.data = self.backup = Dataset()
+        """In memory while the process is up, and otherwise on disk."""
         self._has_journal_file = True
-        self._full_disk: DataFiles | None = None
+        self._full_disk: Dataset | None = None
         """What the data files had when the disk filled up."""
-        self.disk_changed_at_ms = -inf
-        self.served = self.held = self.arriving = 0
-        """The slots that accept writes, those that an export has paused, and those that an import is filling."""
+        self.served = self.held = 0
+        """The slots that accept writes, and those that an export has paused."""
         self.writes_paused_until_ms = 0.0
         self._data_rng = Prng(simulation.seed << 16 ^ index)
         """Separate from the core's generator, so that the data model does not change the core's decisions."""
         self.replication = Replication(simulation, self, self._data_rng)
-        self.clients = Clients(simulation, self, self._data_rng)
-        self.purge = Purge(self)
         simulation.at(simulation.now_ms, self._cron)
 
     # LocalReplication
 
     def offset(self) -> int:
-        return 0 if self._is_loading else self.head.offset
+        return 0 if self._is_loading else self.data.offset
 
     def count_keys(self, slot: int | None) -> int:
-        return sum(slot is None or slot == each for each in self._slots_with_keys())
+        return 0
 
     def has_partial_transaction(self) -> bool:
-        return self.is_partial
+        return self.data.is_partial
 
     def has_disk_error(self) -> bool:
         return self._full_disk is not None
 
     def position(self) -> tuple[str, int, int, int]:
-        head = Entry(None) if self._is_loading else self.head
-        return head.shard_id, head.config_epoch, head.epoch, head.offset if head.epoch_end < 0 else head.epoch_end
+        data = Dataset() if self._is_loading else self.data
+        return data.shard_id, data.config_epoch, data.epoch, data.offset if data.end_offset < 0 else data.end_offset
 
     def loading(self) -> bool:
         return self._is_loading
@@ -161,7 +147,7 @@ class SimNode(LocalReplication):
             saved = load(text)
         record = saved.records[saved.my_id] if saved else self._fresh_record()
         self.epoch_floor = saved.current_epoch if saved else 0
-        self._is_loading, self._has_led, self.stop_version = True, False, -1
+        self._is_loading = True
         self.core = core = ClusterCore(replace(self.simulation.config), record, self.rng, self.clock(), self, saved)
         self._fail_marks_seen = core.stats.failures
         self.simulation.audits.on_start(self)
@@ -171,7 +157,6 @@ class SimNode(LocalReplication):
         else:
             self._on_data_loaded(core)
         self.apply()
-        self._apply_durability(core)
 
     def _finish_loading(self, core: ClusterCore) -> None:
         if self.core is core:
@@ -180,7 +165,7 @@ class SimNode(LocalReplication):
             self.simulation.relink()
 
     def _on_data_loaded(self, core: ClusterCore) -> None:
-        self._is_loading, self.loaded_at_ms = False, self.simulation.now_ms
+        self._is_loading = False
         core.on_data_loaded(self.clock(), is_from_journal=self._has_journal_file)
         self._has_journal_file = True
         if not core.myself.is_primary:
@@ -189,21 +174,15 @@ class SimNode(LocalReplication):
             self._become_primary(effects.BecomePrimary(""))
         else:
             self._end_epoch()
-        foreign = ALL_SLOTS & ~core.myself.owned
-        if free := foreign & mask_of(slot for slot in self._slots_with_keys() if core.slot_map.owners[slot] is None):
-            core.change_self(slots=core.myself.record.slots | free)
-        self.purge.add(foreign)
 
     def _cron(self) -> None:
         simulation, rng = self.simulation, self._data_rng
         low, high = simulation.command_gaps_ms
         gap_ms: float = low * (high / low) ** rng.random() if self.replication.following is None else high
         if self.running and not self._is_loading:
-            self.replication.read_acks()
-            self.purge.run()
-            self.clients.run(rng.random() < WRITE_SHARE)
+            self.write()
             if rng.random() < gap_ms / BACKUP_EVERY_MS and self.live_core().health.ok:
-                self.backup = self.data_files()._replace(is_snapshot=True)
+                self.backup = self.saved_data()
                 self.nodes_file.back_up()
         if not self.diskless:
             simulation.at(simulation.now_ms + gap_ms, self._cron)
@@ -240,7 +219,6 @@ class SimNode(LocalReplication):
         core.advance(self.clock())
         core.outbox.persist()
         core.roles.set_stopped(is_stopped=True)
-        self.stop_version = core.myself.record.version if self.served else -1
         self.apply()
 
     def crash(self) -> None:
@@ -248,47 +226,37 @@ class SimNode(LocalReplication):
         self.core = None
         self.stopped = False
         self.due_ms = inf
-        self.writes_paused_until_ms, self.arriving = 0.0, 0
+        self.writes_paused_until_ms = 0.0
         self.backlog.clear()
-        self.replication.close_all()
-        self.clients.reset()
-        self.purge.clear()
+        self.replication.follow(None)
         self.refresh()
-        if self._full_disk is not None:
-            self.roll_back(self._full_disk)
+        self.data = self.saved_data()
 
     # Data files
 
-    def data_files(self) -> DataFiles:
+    def saved_data(self) -> Dataset:
         """Return what a restart would load."""
-        return self._full_disk or DataFiles(self.head, self.is_partial)
+        return self._full_disk or self.data
 
-    def roll_back(self, files: DataFiles) -> None:
+    def roll_back(self, data: Dataset, *, is_snapshot: bool = True) -> None:
         """Replace the data, but not nodes.conf."""
-        lost, self.backup = self.head, files
-        self.head, self.is_partial, self._has_journal_file = (
-            files.head,
-            files.has_partial_transaction,
-            not files.is_snapshot,
-        )
+        self.data = self.backup = data
+        self._has_journal_file = not is_snapshot
         if self._full_disk is not None:
-            self._full_disk = files
-        self.simulation.history.on_destroyed(self.id, lost.shard_id, lost.values)
-        self.simulation.ledger.permit_loss(self)
+            self._full_disk = data
 
     def lose_data(self) -> None:
-        self.roll_back(DataFiles(Entry(None), is_snapshot=True))
+        self.roll_back(Dataset())
 
-    def lose_entries(self, count: int) -> None:
-        head = self.head
-        for _ in range(count):
-            head = head.parent or head
-        self.roll_back(DataFiles(head, self.is_partial))
+    def lose_writes(self, count: int) -> None:
+        offset = max(0, self.data.offset - count)
+        self.roll_back(
+            self.data._replace(offset=offset, end_offset=min(offset, self.data.end_offset)), is_snapshot=False
+        )
 
     def set_disk_full(self, is_full: bool) -> None:
         """Make writes to the data files fail, or let them catch up. nodes.conf can still be saved."""
-        self._full_disk = self.data_files() if is_full else None
-        self.disk_changed_at_ms = self.simulation.now_ms
+        self._full_disk = self.saved_data() if is_full else None
         self.refresh()
 
     # Effects
@@ -311,7 +279,6 @@ class SimNode(LocalReplication):
                 self._apply()
         finally:
             self._is_applying = False
-        self.clients.release()
 
     def apply_unless_batching(self) -> None:
         if not self.process.is_batching or self.live_core().outbox.affects_data_plane:
@@ -324,8 +291,6 @@ class SimNode(LocalReplication):
         pending = core.take_effects()
         if simulation.tap is not None:
             pending = simulation.tap(self, pending)
-        if simulation.config.sync_durability:
-            self._record_durability(core, pending)
         for effect in pending:
             if isinstance(effect, Send):
                 simulation.transmit(self, effect)
@@ -344,20 +309,6 @@ class SimNode(LocalReplication):
             if self.due_ms < self.tick_at_ms:
                 self.simulation.schedule_tick(self)
 
-    def _record_durability(self, core: ClusterCore, pending: list[Effect]) -> None:
-        for effect in pending:
-            if isinstance(effect, effects.DurabilityChanged):
-                self._apply_durability(core)
-            elif isinstance(effect, effects.Persist) and (known := core.durability.set_of(core.myself)) is not None:
-                self.simulation.history.on_proposed(known)
-
-    def _apply_durability(self, core: ClusterCore) -> None:
-        self.replication.on_durability_changed(core)
-        if core.leadership.chosen is not None:
-            self.simulation.history.on_chosen(core.leadership.chosen)
-        self.clients.on_durability_changed(core)
-        self.refresh()
-
     def _effect_handlers(self) -> dict[type[Effect], Callable[[Any], None]]:
         ignore: Callable[[Any], None] = lambda effect: None  # noqa: E731
         return {
@@ -368,15 +319,15 @@ class SimNode(LocalReplication):
             effects.PauseWrites: self._pause_writes,
             effects.ResumeWrites: self._resume_writes,
             effects.StateChanged: self._state_changed,
-            effects.SlotMapChanged: self._slot_map_changed,
+            effects.SlotMapChanged: lambda effect: self.refresh(),
             effects.DropCatalog: lambda effect: None,
             effects.DropData: lambda effect: self.lose_data(),
-            effects.SlotsLost: self._delete_slots,
+            effects.SlotsLost: ignore,
             effects.EpochStarted: self._start_epoch,
-            effects.DiscardUncommitted: lambda effect: self.clients.discard_replies(),
+            effects.DiscardUncommitted: ignore,
             effects.Resolve: ignore,
             effects.RivalSeen: ignore,
-            effects.DurabilityChanged: ignore,
+            effects.DurabilityChanged: self._durability_changed,
             effects.UnshardedDatabasesChanged: ignore,
             effects.EpochReserved: ignore,
             effects.KeysCounted: ignore,
@@ -412,23 +363,11 @@ class SimNode(LocalReplication):
         """Return whether a manual failover has paused writes."""
         return self.clock() < self.writes_paused_until_ms
 
-    def is_halted(self) -> bool:
-        """Return whether the host may not change its data, even by itself."""
-        core = self.live_core()
-        if self._is_loading or not core.myself.is_primary or self.replication.following is not None:
-            return True
-        return bool(core.leadership.halt_reason) or core.leadership.is_recovering
-
-    def is_serving(self) -> bool:
-        """Return whether the host runs commands as a primary."""
+    def accepts_writes(self) -> bool:
         core = self.core
-        if core is None or self.stopped or self._is_loading:
+        if core is None or self.stopped or self._is_loading or self.has_disk_error() or self.failover_paused():
             return False
         return core.myself.is_primary and self.replication.following is None and core.health.ok
-
-    def accepts_writes(self) -> bool:
-        is_rejecting = self.clients.has_too_few_replicas or self.has_disk_error()
-        return self.is_serving() and not (is_rejecting or self.failover_paused())
 
     def serves_writes(self) -> bool:
         """Return whether the host accepts writes and has slots."""
@@ -441,16 +380,14 @@ class SimNode(LocalReplication):
             return False
         return core.leadership.can_commit() if core.myself.is_primary else core.durability.is_intact()
 
-    def readable_slots(self, core: ClusterCore) -> int:
-        return core.myself.owned & ~core.slot_map.unreleased & ~self.held
-
     def refresh(self) -> None:
         """Recompute which slots accept writes."""
-        before, simulation = self.served, self.simulation
-        self.served = self.readable_slots(self.live_core()) if self.accepts_writes() else 0
-        if not simulation.config.sync_durability and self.served & ~before:
-            simulation.ledger.on_served(self, self.served & ~before)
-            simulation.at(simulation.now_ms, self.clients.run, True)  # A client has been retrying.
+        before, core = self.served, self.core
+        self.served = (
+            core.myself.owned & ~core.slot_map.unreleased & ~self.held if core and self.accepts_writes() else 0
+        )
+        if self.served & ~before:
+            self.simulation.audits.on_served(self, self.served & ~before)
 
     def hold(self, slots: int) -> None:
         """Pause writes to `slots` for a migration."""
@@ -465,25 +402,23 @@ class SimNode(LocalReplication):
         if self._is_loading:
             return
         self.role_changes += 1
-        self.replication.close_all()
+        self.replication.follow(None)
         if effect.replaces:
-            self.promoted_at_ms, self._has_led = self.simulation.now_ms, True
             self.simulation.on_promotion(self, effect.replaces)
         self._end_epoch()
-        self.purge.on_promotion()
         self.refresh()
         self.simulation.relink()
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:
         self.role_changes += 1
-        self.writes_paused_until_ms, self.arriving = 0.0, 0
+        self.writes_paused_until_ms = 0.0
         self.refresh()
         self.simulation.abort_for_role_change(self)
-        self.purge.clear()
         self.replication.follow((effect.host, effect.node_id))
         self.simulation.relink()
 
-    def _slot_map_changed(self, effect: effects.SlotMapChanged) -> None:
+    def _durability_changed(self, effect: effects.DurabilityChanged) -> None:
+        self.replication.acknowledge()
         self.refresh()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
@@ -497,48 +432,22 @@ class SimNode(LocalReplication):
         self.writes_paused_until_ms = 0.0
         self.refresh()
 
-    # Journal
+    # The position
 
-    def append(self, entry: Entry) -> None:
-        if not self._has_led and not self.is_halted():
-            self._has_led = True
-            self.simulation.choices.on_resume(self)
-        entry.truth = self.simulation.ledger.describe(self, is_write=entry.values is not self.head.values)
-        self.head = entry
-        self.replication.propagate(entry)
+    def write(self) -> None:
+        if self.is_writing and self.served and not self.held:
+            self._append(self.data)
 
-    def store(self, keys: list[int], values: list[Value]) -> None:
-        """Append an entry that copies `keys` from `values`."""
-        entry = Entry(self.head)
-        entry.values = entry.values.copy()
-        for key in keys:
-            entry.values[key] = values[key]
-        self.append(entry)
-
-    def _slots_with_keys(self) -> list[int]:
-        return [slot for key, slot in enumerate(KEY_SLOTS) if self.head.values[key] is not MISSING]
+    def _append(self, data: Dataset) -> None:
+        self.data = Dataset(data.shard_id, data.config_epoch, data.epoch, data.offset + 1, data.end_offset)
+        self.replication.propagate()
 
     def _start_epoch(self, effect: effects.EpochStarted) -> None:
-        self.simulation.choices.on_epoch(self)
-        entry = Entry(self.head)
-        entry.shard_id, entry.config_epoch = effect.shard_id, effect.config_epoch
-        entry.epoch, entry.epoch_end = effect.epoch, -1
-        self.append(entry)
-        self.live_core().leadership.followers.epoch_offset = entry.offset
+        self._append(Dataset(effect.shard_id, effect.config_epoch, effect.epoch, self.data.offset))
+        self.live_core().leadership.followers.epoch_offset = self.data.offset
         if not self.live_core().durability.is_sync:
             self.replication.flush()
 
     def _end_epoch(self) -> None:
-        self.is_partial = False
-        if self.head.shard_id:
-            entry = Entry(self.head)
-            entry.epoch_end = self.head.offset if entry.epoch_end < 0 else entry.epoch_end
-            self.append(entry)
-
-    def _delete_slots(self, effect: effects.SlotsLost) -> None:
-        core = self.live_core()
-        if core.durability.is_sync:
-            entry = Entry(self.head)
-            entry.records = [owner.record for owner in core.slot_map.owners_of(effect.slots)]
-            self.append(entry)
-        self.purge.add(effect.slots)
+        if self.data.shard_id:
+            self._append(self.data._replace(end_offset=self.position()[-1]))

@@ -190,7 +190,7 @@ def _lose_tail(node: SimNode, rng: Prng) -> None:
     if rng.random() < 0.3:
         node.roll_back(node.backup)
     else:
-        node.lose_entries(1 + rng.randrange(20))
+        node.lose_writes(1 + rng.randrange(20))
     if rng.random() < 0.5:
         node.nodes_file.lose_unsynced()
 
@@ -237,7 +237,7 @@ def _fail_command(simulation: Simulation, rng: Prng) -> str | None:
     node, duration_ms = _random_node(simulation, rng), _duration_ms(rng, 2.5, 4.2)
     if not node.in_sync():
         return None
-    node.is_partial = True
+    node.data = node.data._replace(is_partial=True)
     node.replication.stall(duration_ms)
     node.live_core().on_link_lost(node.shard(), node.clock())
     node.apply()

@@ -1,7 +1,7 @@
 """Drive the cores through the handoff of an atomic slot migration, to check the ownership rules of `gossip/`.
 
 The source sends FINISH, the target claims the slots under a new epoch, and the source releases them. These messages
-depend on the simulated network's reachability. The migration code of a node runs in `tests.simulator.nodes`.
+depend on the simulated network's reachability. No keys move: the code that moves them runs in `tests.simulator.nodes`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
-
-from .journal import EMPTY, keys_in
 
 if TYPE_CHECKING:
     from pyredis_cluster.gossip.core import ClusterCore
@@ -26,8 +24,6 @@ EPOCH_POLL_MS = 2.0
 """How often the source checks whether a majority has granted the epoch for the target's claim."""
 HANDOFF_TIMEOUT_MS = 3000.0
 """How long writes stay paused for a silent target."""
-COMMIT_TIMEOUT_MS = 1000.0
-"""How long a target in sync mode waits for its replicas before it rejects FINISH."""
 STREAM_TIMEOUT_MS = 10_000.0
 STEP_MS = (0.1, 20.0)
 """The range of the delay of each handoff message, including the target's wait for its replicas."""
@@ -47,7 +43,6 @@ class SlotMove:
         self._deadline_ms = 0.0
         self._is_taking_back = False
         """Whether the source is taking the slots back."""
-        self._exported = EMPTY
         self._target_role_changes = target.role_changes
 
     def start(self, stream_ms: float) -> bool:
@@ -98,7 +93,6 @@ class SlotMove:
             self.is_handing_off = True
             self._deadline_ms = now_ms + HANDOFF_TIMEOUT_MS
             self.source.hold(self.slots)
-            self._exported = self.source.head.values
             self._send(self._claim, epoch)
             self._simulation.at(now_ms + POLL_MS, self._watch)
 
@@ -113,35 +107,21 @@ class SlotMove:
         finally:
             self.source.apply()
 
-    def _claim(self, epoch: int, offset: int = 0, until_ms: float = 0.0) -> None:
-        """Handle FINISH on the target. In sync mode, repeat that until `offset` is committed or `until_ms`."""
+    def _claim(self, epoch: int) -> None:
+        """Handle FINISH on the target."""
         target, core = self.target, self._target_core
         if core is None or target.core is not core:
             return
         if target.stopped:
-            self._simulation.at(target.paused_until_ms + POLL_MS / 100, self._claim, epoch, offset, until_ms)
+            self._simulation.at(target.paused_until_ms + POLL_MS / 100, self._claim, epoch)
             return
         if not self._simulation.reachable(self.source, target):
-            self._end_import(offset)
             return
         core.advance(target.clock())
         target.apply()
         answer: NodeRecord | ClusterError
         try:
             self._require_claimable()
-            now_ms = self._simulation.now_ms
-            if not offset:
-                self._simulation.ledger.on_import(self.source, target)
-                target.arriving |= self.slots
-                target.store(keys_in(self.slots), self._exported)
-                offset, until_ms = target.head.offset, now_ms + COMMIT_TIMEOUT_MS
-            if not core.durability.is_sync:
-                target.replication.flush()
-            elif target.clients.update_commit() < offset:
-                if now_ms >= until_ms:
-                    raise ClusterError("I can't take over slots now")
-                self._simulation.at(now_ms + EPOCH_POLL_MS, self._claim, epoch, offset, until_ms)
-                return
             admin.claim_slots(core, self.slots, epoch, target.clock())
             answer = core.myself.record
             self._simulation.trace_event(
@@ -149,15 +129,8 @@ class SlotMove:
             )
         except ClusterError as rejection:
             answer = rejection
-        self._end_import(offset)
         target.apply()
         self._send(self._on_reply, answer)
-
-    def _end_import(self, offset: int) -> None:
-        """Purge the keys that were stored at `offset`, if any, unless the target has claimed them."""
-        if offset and self.target.role_changes == self._target_role_changes:
-            self.target.arriving &= ~self.slots
-            self.target.purge.add(self.slots)
 
     def _require_claimable(self) -> None:
         core = self._target_core

@@ -114,14 +114,6 @@ class Network:
         now_ms = self._simulation.now_ms
         return now_ms < self._rejects_until_ms and source.refused_by.get(target, 0.0) > now_ms
 
-    def is_connected_since(self, node: SimNode, since_ms: float) -> bool:
-        """Return whether no partition or firewall has affected `node` since `since_ms`."""
-        return all(
-            max(near.cut_off_from.get(far, -inf), near.refused_by.get(far, -inf)) <= since_ms
-            for other in self._simulation.nodes
-            for near, far in ((node, other), (other, node))
-        )
-
     def heal(self) -> None:
         for host in self._by_ip.values():
             for ends_ms in (host.cut_off_from, host.refused_by):

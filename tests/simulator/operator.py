@@ -37,19 +37,15 @@ class Operator:
         """The IDs to be forgotten, and since when."""
         self._resets: list[SimNode] = []
         self._joining: list[SimNode] = []
-        self._async_until_ms = 0.0
+        self._async_until_ms: float | None = None
+        """When to restore sync mode, or None if that has been done."""
 
     def begin(self) -> None:
         self._simulation.at(self._simulation.now_ms + POLL_MS, self._work_on_tasks)
 
     def done(self) -> bool:
         """Return whether no task is pending."""
-        if self._simulation.history.is_suspended:
-            return False
-        return not self._resets and not self._joining and not self._is_removal_pending()
-
-    def is_removing(self, node: SimNode) -> bool:
-        return node.id in self._gone
+        return self._async_until_ms is None and not (self._resets or self._joining or self._is_removal_pending())
 
     # The decisions of the tools
 
@@ -58,22 +54,16 @@ class Operator:
         replicas = [node for node, core in self._responsive() if core.myself.primary_id == primary_id]
         if not replicas or any(node.loading() for node in replicas):
             return None
-        best = _best_copy(replicas)
-        if not self._simulation.config.sync_durability:
-            self._simulation.choices.on_tool_choice([best], replicas)
-        return best
+        return _best_copy(replicas)
 
     def _is_dispensable(self, replica: SimNode) -> bool:
         """Return whether `pyredis-cluster del-node` would remove a replica. In sync mode, the nodes decide."""
         others = [node for node, _ in self._responsive() if node is not replica and node.shard() == replica.shard()]
-        if self._simulation.config.sync_durability or any(node.is_serving() for node in others):
+        if self._simulation.config.sync_durability or any(node.accepts_writes() for node in others):
             return True
         if not replica.running or not others or any(node.loading() for node in (replica, *others)):
             return False
-        if _read_copy(replica).is_better_than(_read_copy(_best_copy(others))):
-            return False
-        self._simulation.choices.on_tool_choice(others, [replica])
-        return True
+        return not _read_copy(replica).is_better_than(_read_copy(_best_copy(others)))
 
     # Tasks
 
@@ -128,10 +118,9 @@ class Operator:
 
     def switch_mode(self, node: SimNode, duration_ms: float) -> bool:
         """Switch to async mode for `duration_ms`, and return whether that was possible."""
-        core, history = node.core, self._simulation.history
-        if core is None or not node.running or not core.durability.is_sync or history.is_suspended:
+        core = node.core
+        if core is None or not node.running or not core.durability.is_sync or self._async_until_ms is not None:
             return False
-        history.suspend()
         admin.set_durability(core, is_sync=False, now_ms=node.clock())
         node.apply()
         self._async_until_ms = self._simulation.now_ms + duration_ms
@@ -147,7 +136,7 @@ class Operator:
 
     def _work_on_tasks(self) -> None:
         self._forget_gone()
-        if self._simulation.history.is_suspended and self._simulation.now_ms >= self._async_until_ms:
+        if self._async_until_ms is not None and self._simulation.now_ms >= self._async_until_ms:
             self._restore_sync_mode()
         for node in list(self._resets):
             self._reset(node)
@@ -157,11 +146,11 @@ class Operator:
         self._simulation.at(self._simulation.now_ms + POLL_MS, self._work_on_tasks)
 
     def _restore_sync_mode(self) -> None:
-        """Switch back to sync mode. The guarantee holds again once all nodes report it."""
+        """Switch back to sync mode, until all nodes report it."""
         responsive = self._responsive()
         modes = {(core.durability.mode_epoch, core.durability.is_sync) for _, core in responsive}
         if len(responsive) == len(self._simulation.nodes) and len(modes) == 1 and min(modes)[1]:
-            self._simulation.history.resume()
+            self._async_until_ms = None
         for node, core in responsive:
             if core.durability.mode_epoch and not core.durability.is_sync:
                 with suppress(ClusterError):
@@ -208,9 +197,6 @@ class Operator:
         except ClusterError:
             if not core.durability.is_sync:
                 return  # A replica cannot forget its primary until it follows the successor.
-        else:
-            if (forgotten := self._simulation.find_node(node_id)) is not None:
-                self._simulation.history.on_forgotten(forgotten)
         node.apply()
 
     def _may_allow_data_loss(self, node_id: str) -> bool:

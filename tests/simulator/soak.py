@@ -31,16 +31,13 @@ class Tally:
     messages: int = 0
     promotions: int = 0
     overlaps: int = 0
-    replies: int = 0
-    destroyed_keys: int = 0
     recovery_max_ms: float = 0.0
     cpu_seconds: float = 0.0
     faults: Counter[str] = field(default_factory=Counter)
     failures: list[str] = field(default_factory=list)
 
     def add(self, other: Tally) -> None:
-        counts = ("seeds", "messages", "promotions", "overlaps", "replies", "destroyed_keys")
-        for name in (*counts, "minutes", "cpu_seconds"):
+        for name in ("seeds", "messages", "promotions", "overlaps", "minutes", "cpu_seconds"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.recovery_max_ms = max(self.recovery_max_ms, other.recovery_max_ms)
         self.faults += other.faults
@@ -48,11 +45,10 @@ class Tally:
 
     def text(self) -> str:
         rate = self.messages / self.cpu_seconds if self.cpu_seconds else 0.0
-        checked = f"{self.replies} replies checked, {self.destroyed_keys} keys lost with all in-sync copies, "
         return (
             f"{self.seeds} seeds, {self.minutes / 60:.1f} virtual hours, {self.messages} messages, {rate:.0f} a second "
             f"of CPU time, {self.promotions} failovers, {self.overlaps} of live primaries, recovered within "
-            f"{self.recovery_max_ms:.0f} ms, {checked if self.replies else ''}{len(self.failures)} broken invariants"
+            f"{self.recovery_max_ms:.0f} ms, {len(self.failures)} broken invariants"
         )
 
 
@@ -77,8 +73,6 @@ def play(seeds: range, minutes: float, faults: str, durability: str = "async") -
         tally.messages += report.messages
         tally.promotions += report.promotions
         tally.overlaps += report.overlaps
-        tally.replies += report.replies
-        tally.destroyed_keys += report.destroyed_keys
         tally.recovery_max_ms = max(tally.recovery_max_ms, report.recovery_ms)
         tally.faults += report.injected + Counter(report.datagrams)
         gc.collect()

@@ -20,7 +20,6 @@ from pyredis_cluster.gossip.model.messages import Keyring, Kind, encode
 from ..cluster import Simulation
 from ..faults import Faults
 from ..hosts import SimNode
-from ..journal import keys_in
 from ..moves import EPOCH_POLL_MS
 
 RESOLUTION_MS = 1.0
@@ -332,7 +331,6 @@ def _move_slot(simulation: Simulation, step: int) -> SimNode:
         source.apply()
         simulation.run(EPOCH_POLL_MS)
     source.apply()
-    target.store(keys_in(1 << slot), source.head.values)
     admin.claim_slots(target.core, 1 << slot, epoch, target.clock())
     target.apply()
     admin.apply_claim(source.core, target.core.myself.record, source.clock())

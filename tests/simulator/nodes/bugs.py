@@ -80,7 +80,11 @@ BUGS = {
         "interrupted-failover slow-disk",
     ),
     "sentinel-forgets-its-vote": Bug(
-        "sentinel.core.conf:_dump_group", "monitor.election.vote.epoch", "0", lambda settings: settings.has_sentinels, "interrupted-failover"
+        "sentinel.core.conf:_dump_group",
+        "monitor.election.vote.epoch",
+        "0",
+        lambda settings: settings.has_sentinels,
+        "interrupted-failover",
     ),
     "sentinel-needs-no-majority": Bug(
         "sentinel.core.election:Election.winner",

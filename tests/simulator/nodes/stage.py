@@ -177,7 +177,9 @@ class Stage:
 
         self._filter(sources, targets, strip)
         pairs = [*product(sources, targets), *product(targets, sources)]
-        self._faults.enter_context(self.world.network.block_ports([(near.machine, far.bus_endpoint) for near, far in pairs]))
+        self._faults.enter_context(
+            self.world.network.block_ports([(near.machine, far.bus_endpoint) for near, far in pairs])
+        )
 
     def hold_stream(self, replica: Node) -> None:
         """Hold up a node's replication link, and any new one, until `unstall`."""

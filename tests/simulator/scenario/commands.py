@@ -123,7 +123,7 @@ def restart(stage: Stage, rest: str) -> None:
     """`restart a,b [disk=2-old|torn] [data=lost|2-old]` starts processes again.
 
     `disk` rolls nodes.conf back by that many writes or cuts off its last line. `data` empties the dataset, or
-    rolls it back by that many journal entries.
+    rolls it back by that many writes.
     """
     names, disk, data = _match(
         r"(\S+)(?: disk=(\d-old|torn))?(?: data=(\d-old|lost))?", rest, "restart a,b [disk=2-old|torn] [data=lost]"
@@ -142,7 +142,7 @@ def restart(stage: Stage, rest: str) -> None:
         if data == "lost":
             node.lose_data()
         elif data:
-            node.lose_entries(int(data[0]))
+            node.lose_writes(int(data[0]))
         if node.nodes_file.is_corrupt():
             stage.observer.add_event(node, "does not start: its nodes.conf is torn")
         else:
@@ -166,24 +166,6 @@ def stall(stage: Stage, rest: str) -> None:
     """`stall e` blocks a replica's replication link, but not its bus."""
     for node in stage.nodes(rest):
         node.replication.stall()
-
-
-# Clients
-
-
-def clients(stage: Stage, rest: str) -> None:
-    """`clients on|reading|off at a,b` sets what the clients of those nodes do. They start as `on`."""
-    mode, names = _match(r"(on|reading|off) at (\S+)", rest, "clients on|reading|off at a,b")
-    for node in stage.nodes(names):
-        node.clients.are_active, node.clients.are_writing = mode != "off", mode == "on"
-
-
-def verify(stage: Stage, rest: str) -> None:
-    """`verify` waits until clients have read every key again. It fails if a read misses an acknowledged write."""
-    clients(stage, "on at all")
-    stage.simulation.read_all_keys()
-    if stage.simulation.history.destroyed_keys:
-        raise ValueError("all in-sync copies of some writes were destroyed")
 
 
 # Network
@@ -408,7 +390,7 @@ def expect(stage: Stage, rest: str) -> None:
 COMMANDS: dict[str, Callable[[Stage, str], None]] = {
     command.__name__: command
     for command in (
-        cluster, config, start, tick, kill, stop, restart, freeze, thaw, stall, clients, verify,
+        cluster, config, start, tick, kill, stop, restart, freeze, thaw, stall,
         partition, cut, heal, drop, duplicate, strip, delay, keep, replay, refuse,
         failover, meet, forget, reset, bump, replicate, reshard, show, trace, expect,
     )

@@ -73,8 +73,7 @@ class Stage:
         self.simulation.tap = self._tap
 
     def _prepare(self, node: SimNode) -> None:
-        """Make the node IDs sort like their letters, and offsets grow at a steady rate."""
-        node.clients.large_write_share = 0.0
+        """Make the node IDs sort like their letters."""
         node.id = f"{node.index + 1:02x}{node.id[2:]}"
 
     def add_node(self, *, witness: bool = False) -> SimNode:

@@ -171,4 +171,6 @@ def migrate_keys(run: Injection) -> None:
 
 @_drill(lambda settings: settings.is_cluster)
 def change_catalog(run: Injection) -> None:
-    run.hit_one(run.world.data_nodes).call("CATALOG", "SET", "latency-monitor-threshold", run.rng.randrange(10**6, 10**7))
+    run.hit_one(run.world.data_nodes).call(
+        "CATALOG", "SET", "latency-monitor-threshold", run.rng.randrange(10**6, 10**7)
+    )
