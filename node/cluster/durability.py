@@ -177,6 +177,13 @@ class Durability:
         self.output.committed_changes, self._has_unreplicated_writes = self._context.keyspace.dirty, False
         self._append_epoch()
 
+    def on_restart(self) -> None:
+        """Treat the loaded data as in flight until it is committed, if the shard has other copies."""
+        # 1. A saves a write that its replica lacks, and restarts. 2. The replica drops out before it has synced.
+        # 3. A client reads the write. 4. A loses its disk, and the replica takes over without the write.
+        if len(self._core.copies.holders(self._core.myself)) > 1:
+            self.output.committed_changes = -1
+
     def _append_epoch(self) -> None:
         for entry in self._journal.epoch.entries():
             self._journal.append_control(entry)

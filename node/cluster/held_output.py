@@ -66,7 +66,7 @@ class HeldOutput:
         self.committed_offset = 0
         """The journal is committed up to here."""
         self.committed_changes = 0
-        """The keyspace's count of changes when all of them were last committed."""
+        """The keyspace's count of changes when all of them were last committed, or -1 if they have never been."""
 
     def enable(self) -> None:
         self._reactor.flush_or_hold = self._flush_or_hold

@@ -294,6 +294,23 @@ def test_leader_is_erased_before_its_epoch_reaches_a_replica(stage: Stage) -> No
     stage.sleep(1)
 
 
+@history(
+    {"doubting the loaded writes": Edit("cluster.bus:Bus.on_data_loaded", "self.durability.on_restart()", "pass")},
+    shards=1,
+    min_sync_replicas=1,
+)
+def test_primary_restarts_with_a_write_that_its_replica_never_gets(stage: Stage) -> None:
+    a, b = stage.nodes
+    stage.add_witnesses(1, at=a)
+    stage.stall(b)
+    stage.sleep(0.05)
+    stage.drop(Kind.AUTH_REQUEST, [b], stage.nodes)
+    stage.kill(a)
+    stage.set_requests("reads", a)
+    stage.start(a)
+    stage.sleep(1)
+
+
 # Sync mode: leases
 
 
