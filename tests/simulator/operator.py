@@ -177,7 +177,8 @@ class Operator:
         responsive = self._responsive()
         for node_id, since_ms in self._gone.items():
             still_listing = [(node, core) for node, core in responsive if node_id in core.nodes]
-            is_overdue = now_ms - since_ms >= TAKEOVER_AFTER_MS
+            is_removed = any(core.removals.is_removed(node_id) for _, core in responsive)
+            is_overdue = now_ms - since_ms >= TAKEOVER_AFTER_MS and not is_removed  # Others may have an old nodes.conf.
             may_lose_data = bool(still_listing) and is_overdue and complete and self._may_allow_data_loss(node_id)
             for _, core in still_listing:
                 core.config.allow_data_loss = may_lose_data

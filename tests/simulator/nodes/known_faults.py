@@ -35,8 +35,6 @@ class KnownFault(NamedTuple):
         return bool(is_similar and re.search(self.history, episode, re.DOTALL))
 
 
-_MANY_EPOCHS = r"\[\d\d+ epochs were used up meanwhile\]"
-
 KNOWN_FAULTS = {
     "lost-page-counts-as-damage": KnownFault(
         "A power cut that loses an unsynced page of the AOF, but keeps a later one, can count as damage.",
@@ -47,13 +45,13 @@ KNOWN_FAULTS = {
     "failover-needs-fast-disks": KnownFault(
         "A ballot ends after a fixed time, so on slow machines a shard asks for one epoch after another.",
         lambda settings: settings.is_slow_cluster,
-        r"unavailable: ",
-        _MANY_EPOCHS,
+        r"unavailable: |stalled: .*drills: fail-over",
+        r"\[\d\d+ epochs were used up meanwhile\]|Starting a failover election.*Manual failover timed out",
     ),
     "reshard-needs-fast-disks": KnownFault(
         "A slot handoff has fixed timeouts, so on slow machines `reshard` stalls.",
         lambda settings: settings.is_slow_cluster and settings.shards > 1,
-        r"stalled: the drill (reshard|migrate-slots) fails",
+        r"stalled: (the drill reshard fails|.*drills: migrate-slots)",
         r"Slot migration \w+ to \w+ failed",
     ),
     "catalog-needs-fast-disks": KnownFault(

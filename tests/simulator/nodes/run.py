@@ -33,6 +33,8 @@ from .world import DATA_DIRECTORY, Node, World
 
 SAVE_RATE = 0.5
 """The share of episodes that start with all writes on all disks."""
+FLUSH_RATE = 0.3
+"""The share of runs that start with FLUSHALL, which a node then meets again whenever it replays its AOF."""
 LOG_WAIT_S = 0.2
 MOMENT_S = 0.03
 """The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
@@ -113,6 +115,9 @@ class Run:
         world = self._world
         world.deploy()
         self._settle()
+        if world.create_rng("flush").random() < FLUSH_RATE:
+            for node in world.list_primaries():
+                node.call("FLUSHALL")
         if self._load.has_index:
             self._wait_until("unavailable", self._create_index)
         self._read_back([])

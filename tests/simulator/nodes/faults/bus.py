@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, suppress
+from functools import partial
 from itertools import product
 
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
+from pyredis_cluster.node.cluster.migration.job import JobState
 
 from ..datagrams import between, drop_kinds, drop_rumors, read_kind, reject
 from ..machine.network import Address
@@ -15,6 +17,8 @@ from ..settings import Settings
 from ..world import Node, World
 from .failovers import take_down
 from .injection import FAULTS, Injection, Steps, fault
+from .machines import reset_streams
+from .operations import plan_move
 
 _ROUTINE_KINDS = {Kind.PING, Kind.PONG, Kind.GOSSIP, Kind.LEASE_REQUEST, Kind.LEASE_GRANT, Kind.BUSY}
 _DROPPED_KINDS = (
@@ -22,7 +26,7 @@ _DROPPED_KINDS = (
     Kind.PREPARE, Kind.PROMISE, Kind.SYNC_PROPOSE, Kind.SYNC_ACCEPTED, Kind.NOMINATE, Kind.CLAIM_ANSWER,
     Kind.LEASE_GRANT,
 )  # fmt: skip
-_TRIGGERS = ("crash", "restart", "failover", "forced-failover", "migrate-slots", "migrate-slots")
+_TRIGGERS = ("crash", "restart", "failover", "forced-failover", "migrate-slots")
 
 
 def _is_cluster(settings: Settings) -> bool:
@@ -111,3 +115,35 @@ def interrupted_protocol(run: Injection) -> Steps:
         run.load.burst()
         yield
     thread.join()
+
+
+def _lose_replies(run: Injection, node: Node, stack: ExitStack) -> None:
+    run.hit(node, detail="is not heard")
+    stack.enter_context(run.world.network.cut([(node.machine, each.machine) for each in run.world.data_nodes]))
+
+
+@fault(5, applies=lambda settings: settings.shards > 1)
+def interrupted_migration(run: Injection) -> Steps:
+    """Hit either side of a slot migration just after it has reached some state, most often its short handoff."""
+    world, rng = run.world, run.rng
+    source, target, slot = plan_move(run)
+    state = rng.choice([JobState.SNAPSHOT, JobState.STREAMING, JobState.PAUSED, *[JobState.HANDOFF] * 4])
+    reached, process, migrations = Waitable(), source.process, source.data.migrations
+    source.interrupt_when(lambda: any(job.state is state for job in migrations.jobs()), reached.notify)
+    thread = world.operator.spawn("migration", partial(_start_migration, source, target.core.myself.id, slot))
+    world.scheduler.wait_for_change(reached, world.settings.timeout_ms / 1000)
+    process.before_output = None
+    world.scheduler.sleep(rng.uniform(0, rng.choice([0, 2, 10]) * world.network.latency_s))
+    with ExitStack() as stack:
+        hit = rng.choice([take_down, take_down, _lose_replies, _lose_updates, _stall_streams])
+        hit(run, run.choose([source, target]), stack)
+        if rng.random() < 0.5:  # This ends the job at once. Otherwise that takes a timeout.
+            reset_streams(source, rng)
+        run.load.burst()
+        yield
+    thread.join()
+
+
+def _start_migration(source: Node, target_id: str, slot: int) -> None:
+    with suppress(OperatorError):
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target_id)

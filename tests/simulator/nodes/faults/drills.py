@@ -7,11 +7,12 @@ is too short. Every run ends with some.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.chaos.workloads import tag_slot
-from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.errors import NodeRefused, OperatorError
 
 from ..checks import find_unrecovered
 from ..settings import Settings
@@ -19,8 +20,7 @@ from ..world import Node
 from .injection import Injection, fault
 from .operations import move_keys, plan_move, run_reshard
 
-DRILLS_PER_FAULT = 3
-_FAILURE_TEXTS = ("as failing", "+sdown")
+DRILLS_PER_FAULT = 4
 
 
 class _Drill(NamedTuple):
@@ -47,7 +47,7 @@ def drills(run: Injection) -> None:
         with world.requiring_progress(f"the drill {drill.name}"):
             drill.perform(run)
             world.wait_until("unavailable", lambda: find_unrecovered(world))
-            _require_not_logged(run, first_line, _FAILURE_TEXTS)
+            _require_not_logged(run, first_line, "as failing", "+sdown", "MASTER timeout", "Disconnecting timedout")
 
 
 def _require(run: Injection, condition: Callable[[], object], problem: str) -> None:
@@ -55,10 +55,13 @@ def _require(run: Injection, condition: Callable[[], object], problem: str) -> N
     run.world.wait_until("stalled", lambda: None if condition() else f"{run.label}: {problem}", 0.005)
 
 
-def _require_not_logged(run: Injection, first_line: int, texts: tuple[str, ...]) -> None:
-    for line in run.world.timeline.lines[first_line:]:
-        if any(text in line for text in texts):
-            raise OperatorError(f"it has caused {line.strip()!r}")
+def _find_line(run: Injection, first_line: int, *texts: str) -> str | None:
+    return next((line for line in run.world.timeline.lines[first_line:] if any(text in line for text in texts)), None)
+
+
+def _require_not_logged(run: Injection, first_line: int, *texts: str) -> None:
+    if line := _find_line(run, first_line, *texts):
+        raise OperatorError(f"it has caused {line.strip()!r}")
 
 
 def _list_shards(run: Injection, *, size_min: int = 1) -> list[list[Node]]:
@@ -73,7 +76,7 @@ def _list_shards(run: Injection, *, size_min: int = 1) -> list[list[Node]]:
 def _require_partial_syncs(run: Injection, first_line: int) -> None:
     run.world.wait_until("unavailable", lambda: find_unrecovered(run.world))
     if run.world.settings.directives["repl-backlog-size"] == "1mb":
-        _require_not_logged(run, first_line, ("Full resync",))
+        _require_not_logged(run, first_line, "Full resync")
 
 
 @_drill(lambda settings: settings.replicas and settings.topology != "standalone")
@@ -127,25 +130,29 @@ def save(run: Injection) -> None:
         return
     node = run.hit_one([primary for primary, *_ in _list_shards(run)])
     first_line = len(world.timeline.lines)
-    if settings.has_aof:
-        _require(run, lambda: not node.data.append_only.rewriting.active, f"{node} keeps rewriting")
-        node.call("BGREWRITEAOF")
-    elif settings.directives["save"] != "1 1" or not node.data.persistence.changes:
-        _require(run, lambda: not node.data.persistence.child_active, f"{node} keeps saving")
-        node.call("BGSAVE")
+    with suppress(NodeRefused):  # One may be under way.
+        if settings.has_aof:
+            node.call("BGREWRITEAOF")
+        elif settings.directives["save"] != "1 1" or not node.data.persistence.changes:
+            node.call("BGSAVE")
     text = f"{node}  Background {'AOF rewrite finished' if settings.has_aof else 'saving terminated with'} success"
-    _require(run, lambda: any(text in line for line in world.timeline.lines[first_line:]), f"{node} does not save")
+    _require(run, lambda: _find_line(run, first_line, text), f"{node} does not save")
 
 
 # Slots and the catalog
 
 
 def _move(run: Injection, start: Callable[[Node, Node, int], object]) -> None:
-    # A flush ends a migration, and an empty primary may lack the replicas that sync mode needs.
+    """Move a slot, unless a client ends that with a flush. An empty primary may lack the replicas to be a target."""
     if not run.load.wipes_databases and len(shards := _list_shards(run)) > 1:
         source, target, slot = plan_move(run, [primary for primary, *_ in shards])
+        first_line = len(run.world.timeline.lines)
         start(source, target, slot)
-        _require(run, lambda: target.data.cluster.owns_all([slot]), f"{target} does not get slot {slot}")
+        _require(
+            run,
+            lambda: target.data.cluster.owns_all([slot]) or _find_line(run, first_line, "the database was flushed"),
+            f"{target} does not get slot {slot}",
+        )
 
 
 @_drill(lambda settings: settings.shards > 1)

@@ -8,6 +8,7 @@ from copy import deepcopy
 from functools import partial
 from itertools import count, product
 from math import inf
+from random import Random
 
 from pyredis_cluster.chaos.damage import DAMAGES
 
@@ -185,10 +186,14 @@ def lose_datagrams(run: Injection) -> Steps:
 
 @fault(3)
 def reset_connections(run: Injection) -> None:
-    node = run.hit_one()
+    reset_streams(run.hit_one(), run.rng)
+
+
+def reset_streams(node: Node, rng: Random) -> None:
+    """Break most of a node's connections to other machines."""
     for sock in node.process.descriptors.values():
         is_remote = isinstance(sock, StreamSocket) and sock.peer and sock.peer.machine is not node.machine
-        if isinstance(sock, StreamSocket) and is_remote and run.rng.random() < 0.7:
+        if isinstance(sock, StreamSocket) and is_remote and rng.random() < 0.7:
             sock.reset()
 
 

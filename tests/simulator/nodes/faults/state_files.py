@@ -66,19 +66,27 @@ def _list_data_files(disk: Disk) -> list[str]:
     return [path for path in paths if not path.endswith(".lock") and read_file(disk, path)]
 
 
-@fault(1.5, applies=lambda settings: settings.persistence != "none")
+@fault(3, applies=lambda settings: settings.persistence != "none")
 def wrong_data_file(run: Injection) -> Steps:
     """Replace the snapshot or one file of the AOF. If the node rejects the result, the operator puts the file back."""
-    node = _stop_one(run, run.world.data_nodes)
+    node = run.choose([each for each in run.world.data_nodes if each.is_ready and not each.may_exit])
+    if node.data.append_only.is_on and run.rng.random() < 0.4:  # During a rewrite, the AOF has more files.
+        node.call("BGREWRITEAOF")
+        run.load.burst()
+        run.sleep_up_to(0.02)
+    has_aof = node.is_ready and node.data.append_only.is_on
+    node.machine.disk.sync_all()  # A node does not sync its second record of the AOF's files.
+    _stop_one(run, [node])
     disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
     if not (paths := _list_data_files(disk)):
         node.start()
         return
     path = run.rng.choice(paths)
-    original = read_file(disk, path)
-    _replace(run, node, path, {"deleted": [None], "old": disk.overwritten[path], "copied": _list_copies(run, path)})
+    original, versions = read_file(disk, path), {"old": disk.overwritten[path][-2:], "copied": _list_copies(run, path)}
+    _replace(run, node, path, versions | {"deleted": [None] * (run.rng.random() < 0.3)})
     wrong, node.may_exit = read_file(disk, path), True
-    run.truth.on_files_changed(node)
+    if not has_aof or (wrong is None and path.endswith(".manifest")):  # Otherwise the node must notice a loss.
+        run.truth.on_files_changed(node)
     node.start()
     yield
     is_rejected = node.ready_s < stopped_s or (node.is_ready and node.data.state.is_damaged)

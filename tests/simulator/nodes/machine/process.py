@@ -61,6 +61,10 @@ class Machine:
         self.after_power_cut: list[Callable[[], None]] = []
         network.machines[ip] = network.machines[name] = self
 
+    @property
+    def lacks_memory(self) -> bool:
+        return self.used_memory_bytes > MEMORY_BYTES
+
     def unix_ns(self, now_ns: int) -> int:
         return UNIX_START_NS + self.clock_error_ns + now_ns
 

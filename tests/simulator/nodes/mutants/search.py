@@ -67,7 +67,9 @@ def _search(mutant: Mutant, baselines: list[Baseline]) -> tuple[str, str]:
 
 
 def _select_seeds(mutant: Mutant, baselines: list[Baseline], count: int) -> list[Baseline]:
+    """Return seeds that reach the mutant. Those that reach most of its file have the settings that it needs."""
     reaching = [each for each in baselines if mutant.statement_line in each.reached.get(mutant.path, ())]
+    reaching.sort(key=lambda each: -len(each.reached[mutant.path]))
     return [each._replace(reached={}) for each in reaching[:count]]
 
 

@@ -10,7 +10,8 @@ from math import inf
 from typing import NamedTuple
 
 from pyredis_cluster.gossip.model.sync_set import SyncSet
-from pyredis_cluster.node.execution.client import Client
+from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
+from pyredis_cluster.node.execution.command import Command
 
 from ..world import Node
 from .contents import Content, Reader
@@ -38,6 +39,29 @@ class Promise:
         self.after_crash, self.after_power_cut = self.after_crash.meet(version), self.after_power_cut.meet(version)
 
 
+class Call(NamedTuple):
+    """A command that has run."""
+
+    client: Client
+    command: Command
+    args: list[bytes]
+    reply: bytes
+
+    @property
+    def has_answer(self) -> bool:
+        """Whether it has neither failed nor blocked."""
+        return self.reply[:1] not in (b"", b"-")
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether its reply goes to a client's own connection."""
+        return self.client.connection is not None and self.client.frontend is None and not self.is_replayed
+
+    @property
+    def is_replayed(self) -> bool:
+        return bool(self.client.flags & CLIENT_TRUSTED)
+
+
 class Reply(NamedTuple):
     """A reply that a primary has computed from `version`. It follows `position` bytes of the client's output.
 
@@ -47,6 +71,7 @@ class Reply(NamedTuple):
     """
 
     position: int
+    command: str
     version: Version
     time_s: float
     is_synchronous: bool
@@ -104,6 +129,7 @@ class Copy:
         last_writes: The version that each client's last write has made.
         deposed_s: When another copy took over while this one was still serving.
         has_handed_over: Whether it has agreed to that, and so must not acknowledge any more writes.
+        is_aof_failing: Whether the AOF had an error when the node closed it, which clears the node's own record.
         ceded_slots: Those that the target of a handoff has taken from it.
         proposal: The last in-sync set that it has sent to the voters.
     """
@@ -121,7 +147,9 @@ class Copy:
         self.has_loaded_nothing = not self.content and not self.data.journal.offset
         self.depth = 0
         self.is_primary = not self.data.state.is_replica
-        self.has_been_replica = self.has_followed = self.has_lacked_memory = self.has_handed_over = False
+        self.has_been_replica = self.has_followed = self.has_handed_over = False
+        self.has_lacked_memory = node.machine.lacks_memory
+        self.is_aof_failing = False
         self.term: Term | None = None
         self.deposed_s = inf
         self.ceded_slots: set[int] = set()
@@ -180,11 +208,12 @@ class Copy:
         can_lead = is_sound and not (state.is_shutting_down or state.is_stopping or state.is_damaged or is_learner)
         return Report(self, self.candidates if self.is_loaded else (), can_lead, self.has_followed, state.is_stopping)
 
-    def add_reply(self, client: Client, version: Version, *, now_s: float, is_routed: bool, staleness: str) -> None:
+    def add_reply(self, client: Client, command: str, *, now_s: float, is_routed: bool, staleness: str) -> None:
         """Record the reply that is about to be added to a client's output."""
         assert client.connection is not None
         position = client.net_output_bytes + client.connection.unsent_bytes
-        reply = Reply(position, version, now_s, self.data.state.is_synchronous, self.term, is_routed, staleness)
+        is_synchronous = self.data.state.is_synchronous
+        reply = Reply(position, command, self.settle(), now_s, is_synchronous, self.term, is_routed, staleness)
         self._replies.setdefault(client, deque()).append(reply)
 
     def take_sent_replies(self) -> Iterator[Reply]:

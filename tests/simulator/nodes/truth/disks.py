@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import chain
 
-from ..machine.disk import File
+from ..machine.disk import File, OpenFile
 from ..timeline import Timeline
 from ..world import DATA_DIRECTORY, World
 from .contents import compare, describe_changes
@@ -53,20 +53,40 @@ class Disks:
             text = f"{copy} has replaced {before[-1]} with {copy.lowest}, and has not set it aside"
             self._world.timeline.fail("lost-copy", text)
 
+    @staticmethod
+    def observe_aof(copy: Copy) -> None:
+        """Require what the node has just written to its AOF, and after a power cut what is also synced."""
+        aof = copy.data.append_only
+        if aof.is_on and aof._writer is not None and not (aof.error or aof.unwritten_bytes):
+            file = copy.process.describe(aof._writer._fd)
+            assert isinstance(file, OpenFile) and isinstance(file.inode, File)
+            copy.promise.raise_to(copy.lowest, is_synced=len(file.inode.synced) == len(file.inode.data))
+
     def on_acknowledged(self, copy: Copy, version: Version) -> None:
         config, aof = copy.data.config, copy.data.append_only
-        if config.appendonly and config.appendfsync == "always":
-            copy.promise.raise_to(version, is_synced=True)
-        elif config.appendonly and config.appendfsync == "no" and aof.is_on and not aof.error:
-            # "the writes that were running when the error occurred are acknowledged"
-            copy.promise.raise_to(version, is_synced=False)
+        if not config.appendonly or config.appendfsync == "everysec":
+            return
+        is_synced, is_working = config.appendfsync == "always", aof.is_on and not aof.error
+        if is_working and version.is_write and not version.is_acknowledged:
+            self._require(copy, version, is_synced=is_synced, action="acknowledged")
+        # Under the other policies, "the writes that were running when the error occurred are acknowledged".
+        if is_synced or is_working:
+            copy.promise.raise_to(version, is_synced=is_synced)
+
+    def _require(self, copy: Copy, version: Version, *, is_synced: bool, action: str) -> None:
+        saved = copy.promise.after_power_cut if is_synced else copy.promise.after_crash
+        if not saved.includes(version) and saved.content != version.content:
+            self._world.timeline.fail("unsynced", f"{copy} has {action} {version}, but its disk has only {saved}")
 
     def on_change(self, timeline: Timeline) -> None:
-        """Follow the snapshots in the log. With an AOF, only its row of the table counts."""
+        """Follow the snapshots and the end of the AOF in the log. With an AOF, only its row of the table counts."""
         copy, line = self._running.get(self._world.scheduler.current.owner), timeline.lines[-1]
-        if copy is None or not copy.is_loaded or copy.data.config.appendonly:
+        if copy is None or not copy.is_loaded:
             return
-        if "Background saving started" in line:
+        if copy.data.config.appendonly:
+            if "Calling fsync() on the AOF" in line or "Error writing to the AOF" in line:
+                copy.is_aof_failing = "Error" in line or copy.data.append_only.error is not None
+        elif "Background saving started" in line:
             self._saving[copy] = copy.lowest
         elif "Background saving terminated with success" in line and copy.may_include(self._saving.get(copy, ROOT)):
             copy.promise.raise_to(self._saving.get(copy, ROOT), is_synced=True)
@@ -75,7 +95,7 @@ class Disks:
 
     def on_shutdown(self, copy: Copy) -> None:
         """Require everything. But if its AOF fails, a replica "shuts down without the writes that its file lacks"."""
-        is_failing = copy.data.append_only.error and not copy.is_primary
+        is_failing = copy.is_aof_failing and not copy.is_primary
         if copy.is_persistent and not (is_failing or copy.data.state.is_damaged):
             self.on_saved(copy)
 
@@ -83,11 +103,12 @@ class Disks:
     def on_saved(copy: Copy) -> None:
         copy.promise.raise_to(copy.lowest, is_synced=True)
 
-    @staticmethod
-    def on_handoff(slot: int, source: Copy, target: Copy) -> None:
+    def on_handoff(self, slot: int, source: Copy, target: Copy, *, is_atomic: bool) -> None:
         """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
         head = target.lowest
         for saved, is_synced in (source.promise.after_crash, False), (source.promise.after_power_cut, True):
             if entries := {entry for entry in saved.content & head.content if entry.key.slot == slot}:
                 first = next(each for each in head.ancestors() if each.parent and not entries <= each.parent.content)
+                if is_atomic:  # After MIGRATE, the target saves later, and the source keeps copies until then.
+                    self._require(target, first, is_synced=is_synced, action=f"claimed slot {slot} with")
                 target.promise.raise_to(first, is_synced=is_synced)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -111,9 +112,10 @@ class Versions:
             ]
         )
 
-    def find_before_expiry(self, content: Content) -> Candidates:
-        """Return the versions that have this content, or get it as keys expire."""
-        return [version for version in self._all if _may_expire_to(version.content, content, self.now_ms)]
+    def find_before_expiry(self, content: Content, *, or_eviction: bool = False) -> Candidates:
+        """Return the versions that have this content, or get it as keys expire, or as any with a TTL are evicted."""
+        now_ms = sys.maxsize if or_eviction else self.now_ms
+        return [version for version in self._all if _may_expire_to(version.content, content, now_ms)]
 
     def explain(self, content: Content) -> str:
         """Say how a content differs from the most similar version."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -10,17 +11,17 @@ from pyredis_cluster.gossip.model.messages import Kind, Message
 from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
 from pyredis_cluster.gossip.state.outbox import Outbox
 from pyredis_cluster.node.execution.blocking import Blocking
-from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
-from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
 from pyredis_cluster.node.networking.reactor import Reactor
+from pyredis_cluster.node.persistence.aof.manager import AppendOnlyFile
 from pyredis_cluster.node.replication.replication import Replication
 from pyredis_cluster.node.storage.journal.journal import Journal
 from pyredis_cluster.node.storage.keyspace.database import Database
 
 from ..edits import intercept
-from .copies import Copy, Report
+from .copies import Call, Copy, Report
 
 if TYPE_CHECKING:
     from .truth import Truth
@@ -34,7 +35,8 @@ class Probes:
     def __init__(self, truth: Truth) -> None:
         self._truth = truth
         self._reports: dict[tuple[str, int, int], Report] = {}
-        self._nested_writes: dict[Copy, Command | None] = {}
+        self._calls = defaultdict[Copy, list[Call]](list)
+        """The commands that the running transaction or script has called."""
         for name in ("get_raw", "put", "remove", "mark_modified"):
             self._wrap(Database, name, self._touch)
         self._wrap(Database, "swap_contents", self._swap)
@@ -44,6 +46,8 @@ class Probes:
         self._wrap(Replication, "on_snapshot_loaded", self._replace_data)
         self._wrap(Journal, "append", self._observe_after)  # Expiry, eviction and purges are no commands.
         self._wrap(Reactor, "_flush", self._observe_after)
+        self._wrap(Reactor, "_before_send", self._write_aof)
+        self._wrap(AppendOnlyFile, "sync", self._write_aof)
         self._wrap(ClusterCore, "tick", self._observe_before)
         self._wrap(ClusterCore, "receive", self._receive)
         self._wrap(Outbox, "_send", self._send)
@@ -76,6 +80,11 @@ class Probes:
         original(*args)
         self._truth.observe(copy)
 
+    def _write_aof(self, copy: Copy, original: Original, *args: Any) -> Any:
+        result = original(*args)
+        self._truth.on_aof_written(copy)
+        return result
+
     def _run_atomically(self, copy: Copy, original: Original, *args: Any) -> Any:
         self._truth.observe(copy)
         copy.depth += 1
@@ -86,18 +95,18 @@ class Probes:
 
     def _call(self, copy: Copy, original: Original, *args: Any) -> Any:
         _, client, command, words = args
-        is_write = command.may_write and not client.flags & CLIENT_TRUSTED
         if copy.depth:
-            self._nested_writes[copy] = command if is_write else self._nested_writes.get(copy)
-            return original(*args)
+            reply = original(*args)
+            self._calls[copy].append(Call(client, command, words, reply))
+            return reply
+        self._calls[copy] = []
         reply = self._run_atomically(copy, original, *args)
-        nested = self._nested_writes.pop(copy, None)
-        self._truth.on_command(copy, client, command, words, reply, write=command if is_write else nested)
+        self._truth.on_command(copy, Call(client, command, words, reply), self._calls[copy])
         return reply
 
     def _complete(self, copy: Copy, original: Original, blocking: Blocking, client: Client, reply: bytes) -> None:
-        if client.blocked is not None and client.blocked.kind == "wait" and not copy.depth:
-            self._truth.on_reply(copy, client, client.blocked.command, [], reply)
+        if client.blocked is not None and not copy.depth:
+            self._truth.check_wait(copy, Call(client, client.blocked.command, [], reply))
         original(blocking, client, reply)
 
     def _apply(self, copy: Copy, original: Original, *args: Any) -> None:

@@ -12,7 +12,7 @@ from pyredis_cluster.node.execution.client import Client
 from ..world import Node, World
 from .copies import Copy, Reply
 from .history import ROOT, Version
-from .rules import HAS_EPOCH, LINEARIZABLE, LISTED, PLANNED, STOPS, SYNCHRONOUS, WAIT
+from .rules import COPIES, HAS_EPOCH, LINEARIZABLE, LISTED, PLANNED, STOPS, SYNCHRONOUS, WAIT
 
 
 class Replies:
@@ -22,9 +22,10 @@ class Replies:
         losses: Tells the checker of the clients' histories which operations may have had no effect.
     """
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, copies: dict[object, Copy]) -> None:
         self.losses: list[LossWindow] = []
         self._world = world
+        self._copies = copies
 
     def _fail(self, kind: str, text: str, reason: str) -> None:
         self._world.timeline.fail(kind, f'{text}\nThe documentation says: "{reason}"')
@@ -41,12 +42,14 @@ class Replies:
             self._check_stale(copy, reply)
         elif reply.is_synchronous and self._world.settings.is_sync:
             self._check_replicated(copy, reply.version)
+            if reply.version.is_write and not reply.version.is_acknowledged:
+                self._check_copy_count(copy, reply)
 
     def _check_stale(self, copy: Copy, reply: Reply) -> None:
         """Check a reply of a primary that is not the leader."""
         settings, history = self._world.settings, copy.shard.history
         lost = reply.version.since(history.share_of(reply.version))
-        text = f"{copy} has acknowledged {reply.version} at {reply.time_s:.4f}, but {copy.shard.leader} leads"
+        text = f"{copy} has answered {reply.command} from {reply.version}, but {copy.shard.leader} leads"
         if lost and settings.is_sync:
             self._fail("lost-write", text, SYNCHRONOUS)
         elif lost and copy.has_handed_over:
@@ -67,16 +70,26 @@ class Replies:
             if leader.proposal is not None and leader.proposal.supersedes(chosen):
                 self.check_members(leader, leader.proposal, version)
 
+    def _find_holders(self, primary: Copy, version: Version) -> set[Node]:
+        """Return the other nodes that have a version, or had it in an earlier process."""
+        return {each.node for each in self._copies.values() if each.may_include(version)} - {primary.node}
+
+    def _check_copy_count(self, leader: Copy, reply: Reply) -> None:
+        needed = leader.data.config.min_sync_replicas
+        if needed and len(holders := self._find_holders(leader, reply.version)) < needed:
+            text = f"{leader} has answered {reply.command} from {reply.version}, which is on {len(holders)} replicas"
+            self._fail("unreplicated-reply", text, COPIES)
+
     def check_members(self, leader: Copy, sync_set: SyncSet, acknowledged: Version) -> None:
         for copy in leader.shard.members.values():
             if copy is not leader and copy.is_in_sync_by(sync_set) and not copy.may_include(acknowledged):
                 text = f"{leader} has acknowledged {acknowledged}, and lists {copy}, which has {copy.lowest}"
                 self._fail("unreplicated-reply", text, LISTED)
 
-    def check_wait(self, copy: Copy, client: Client, name: str, counts: list[int], others: list[Copy]) -> None:
-        """Check the numbers in a reply to WAIT or WAITAOF, given all other copies that there have been."""
+    def check_wait(self, copy: Copy, client: Client, name: str, counts: list[int]) -> None:
+        """Check the numbers in a reply to WAIT or WAITAOF."""
         version = copy.last_writes.get(client, ROOT)
-        holders = {each.node for each in others if each.may_include(version)}
+        holders = self._find_holders(copy, version)
         if counts[-1] > len(holders) and version is not ROOT and version in copy.shard.history:
             self._fail("unreplicated-reply", f"{name} on {copy} returns {counts}, but {holders} have {version}", WAIT)
         if name == "waitaof" and counts[0]:

@@ -24,6 +24,7 @@ PLANNED = "Planned failovers, rolling restarts and slot migrations lose no ackno
 SYNCHRONOUS = "an acknowledged write survives as long as one in-sync copy does."
 LINEARIZABLE = "operations on primaries are linearizable"
 LISTED = "Every listed incarnation therefore has every committed write."
+COPIES = "with fewer in-sync replicas, writes are rejected with `NOREPLICAS` before they run."
 LATEST = "decides which copy of a shard survives: the one with the latest data."
 ASKS = "a replica asks the other replicas for their positions, and waits at least 60 ms for those that are not marked"
 FINAL = "it publishes its final position, and no replica with less is elected while it is down."

@@ -8,14 +8,12 @@ from math import inf
 from typing import NamedTuple
 
 from pyredis_cluster.gossip.model.sync_set import SyncSet
-from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
 from pyredis_cluster.node.storage.keyspace.database import Database
 
-from ..machine.process import MEMORY_BYTES
 from ..world import Node, World
 from .contents import compare, describe_changes, may_expire_to
-from .copies import Copy, Promise, Shard
+from .copies import Call, Copy, Promise, Shard
 from .disks import Disks
 from .history import ROOT, Candidates, Version, Versions
 from .keys import Keys
@@ -53,7 +51,7 @@ class Truth:
         self._versions = Versions()
         self._keys = Keys(world.timeline, self._versions)
         self._disks = Disks(world, self._by_process)
-        self.replies = Replies(world)
+        self.replies = Replies(world, self._by_process)
         self.rules = choose_rules(world, self._latest)
         world.on_exit.append(self._on_exit)
         Probes(self)
@@ -96,6 +94,11 @@ class Truth:
         """Record that an idle node has all its data on disk."""
         self._disks.on_saved(self._latest[node])
 
+    def on_aof_written(self, copy: Copy) -> None:
+        if copy.is_loaded:
+            self.observe_data(copy)
+            self._disks.observe_aof(copy)
+
     def on_files_changed(self, node: Node) -> None:
         """Record that a fault has deleted, damaged or replaced data files, so that the node may load any version."""
         self._unread_disks.pop(node, None)
@@ -116,7 +119,7 @@ class Truth:
         if copy.depth or not copy.is_loaded:
             return
         was_primary, copy.is_primary = copy.is_primary, not copy.data.state.is_replica
-        copy.has_lacked_memory |= copy.node.machine.used_memory_bytes > MEMORY_BYTES
+        copy.has_lacked_memory |= copy.node.machine.lacks_memory
         self._versions.on_clock(copy.data.clock.unix_ms)
         before, copy.content = copy.content, copy.reader.read()
         if copy.content is before or copy.content == before:
@@ -130,8 +133,11 @@ class Truth:
 
     def _identify(self, copy: Copy) -> None:
         """Find the version of a replica, or of a node that has just started."""
-        skips_expired = copy.is_primary and not copy.data.config.cluster_enabled  # It does so when it loads a snapshot.
-        if found := (self._versions.find_before_expiry if skips_expired else self._versions.find)(copy.content):
+        if copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys before it is ready.
+            found = self._versions.find_before_expiry(copy.content, or_eviction=copy.has_lacked_memory)
+        else:
+            found = self._versions.find(copy.content)
+        if found:
             copy.candidates = found
         else:
             self._fail("diverged", f"no primary ever had the data of {copy}: {self._versions.explain(copy.content)}")
@@ -158,36 +164,41 @@ class Truth:
 
     # Replies
 
-    def on_command(
-        self, copy: Copy, client: Client, command: Command, args: list[bytes], reply: bytes, *, write: Command | None
-    ) -> None:
+    def on_command(self, copy: Copy, call: Call, nested: list[Call]) -> None:
         """Take in the effect of a command, whose reply has not been added to the client's output yet.
 
         Args:
-            write: The command or one that it has called, if that may write for a client.
+            nested: The commands that it has called, as a transaction or a script.
         """
-        before = copy.content
+        calls, before = [each for each in (call, *nested) if not each.is_replayed], copy.content
+        write = next((each.command for each in calls if each.command.may_write), None)
         self.observe(copy, write)
-        if copy.content is not before and command.is_write and copy.is_primary:
+        if not (copy.is_primary and copy.is_loaded):
+            return
+        if write is not None and copy.content is not before:
             changes = compare(before, copy.content).values()
             if not all(may_expire_to(old, new, self._versions.now_ms) for old, new in changes):
-                copy.last_writes[client] = copy.settle()
-        if not client.flags & CLIENT_TRUSTED:
-            self.on_reply(copy, client, command, args, reply)
+                copy.last_writes[call.client] = copy.settle()
+        self.check_wait(copy, call)
+        if call.is_direct and call.has_answer:
+            self._add_reply(copy, call, [each for each in calls if each.command.is_write or each.command.reads_keys])
 
-    def on_reply(self, copy: Copy, client: Client, command: Command, args: list[bytes], reply: bytes) -> None:
-        is_answer = reply[:1] not in (b"", b"-") and client.connection is not None and client.frontend is None
-        if not (is_answer and copy.is_primary and copy.is_loaded):
-            return
-        if command.name in ("wait", "waitaof"):
-            counts = [*map(int, re.findall(rb":(\d+)", reply))]
-            others = [each for each in self._by_process.values() if each.node is not copy.node]
-            self.replies.check_wait(copy, client, command.name, counts, others)
-        elif command.is_write or command.reads_keys or command.name == "exec":
-            version, positions = copy.settle(), command.key_positions(args)
-            is_routed = bool(positions) or command.is_write or copy.last_writes.get(client) is version
-            staleness = self._find_staleness(copy, client.db, args[positions[0]]) if positions else ""
-            copy.add_reply(client, version, now_s=self._scheduler.now_s, is_routed=is_routed, staleness=staleness)
+    def _add_reply(self, copy: Copy, call: Call, uses: list[Call]) -> None:
+        """Record a reply, unless all its uses of the data have been rejected."""
+        if uses := [each for each in uses if each.has_answer]:
+            keys = (each.args[position] for each in uses for position in each.command.key_positions(each.args))
+            key = next(keys, None)
+            is_routed = key is not None or any(each.command.is_write for each in uses)
+            staleness = "" if key is None else self._find_staleness(copy, call.client.db, key)
+            now_s = self._scheduler.now_s
+            copy.add_reply(call.client, call.command.name, now_s=now_s, is_routed=is_routed, staleness=staleness)
+
+    def check_wait(self, copy: Copy, call: Call) -> None:
+        """Check a reply if it is one to WAIT or WAITAOF."""
+        is_wait = call.command.name in ("wait", "waitaof")
+        if is_wait and call.is_direct and call.has_answer and copy.is_primary and copy.is_loaded:
+            counts = [*map(int, re.findall(rb":(\d+)", call.reply))]
+            self.replies.check_wait(copy, call.client, call.command.name, counts)
 
     def _find_staleness(self, copy: Copy, database: Database, key: bytes) -> str:
         is_leader = copy.shard.leader is copy
@@ -200,9 +211,9 @@ class Truth:
         for reply in copy.take_sent_replies():
             if self.replies.is_overdue(copy, reply) and copy.term and not copy.shard.has_leader:
                 self._take_over(copy)  # Its successor has died before any other node heard of it.
-            reply.version.acknowledge()
             self._disks.on_acknowledged(copy, reply.version)
             self.replies.check(copy, reply)
+            reply.version.acknowledge()
 
     # Leaders
 
@@ -225,10 +236,10 @@ class Truth:
                 assert source.leader is not None
                 self._observe_replies(source.leader)
                 self._keys.check(slot, copy)
-                if source.leader.data.migrations.is_handing_off:
+                if is_atomic := source.leader.data.migrations.is_handing_off:
                     source.leader.ceded_slots.add(slot)
                 shard.imports[slot] = shard.history.head
-                self._disks.on_handoff(slot, source.leader, copy)
+                self._disks.on_handoff(slot, source.leader, copy, is_atomic=is_atomic)
 
     def on_proposed(self, copy: Copy, sync_set: SyncSet) -> None:
         copy.proposal, copy.shard.proposals[copy, sync_set] = sync_set, None
