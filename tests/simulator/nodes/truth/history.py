@@ -15,7 +15,7 @@ class Version:
 
     Attributes:
         depth: Its distance from the root, which is empty.
-        is_write: Whether a client's command has made the change.
+        is_write: Whether a client's write has made the change, unlike expiry or a read that caches its result.
         is_move: Whether a migration has made the change, so that the keys are older than the version.
         is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.
     """

@@ -157,7 +157,7 @@ class Truth:
         """Record a primary's change. It joins the shard's history only if that primary is the leader."""
         shard, parent = copy.shard, copy.settle()
         version = self._versions.add(parent, copy.content, time_s=self._scheduler.now_s, writer=copy.node.name)
-        copy.candidates, version.is_write = [version], command is not None
+        copy.candidates, version.is_write = [version], command is not None and command.is_write
         if shard.leader is copy and shard.history.head is parent:
             shard.history.move_to(version)
         self._keys.on_version(copy, version, command)
@@ -171,7 +171,8 @@ class Truth:
             nested: The commands that it has called, as a transaction or a script.
         """
         calls, before = [each for each in (call, *nested) if not each.is_replayed], copy.content
-        write = next((each.command for each in calls if each.command.may_write), None)
+        writers = [each.command for each in calls if each.command.may_write]
+        write = max(writers, key=lambda command: command.is_write, default=None)
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
