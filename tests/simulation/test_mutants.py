@@ -11,8 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulator.nodes.bugs import Bug
-from tests.simulator.nodes.edits import Source, apply_patch
+from tests.simulator.nodes.edits import Edit, Source, apply_patch
 from tests.simulator.nodes.mutants.generator import (
     AREAS,
     ROOT,
@@ -82,5 +81,5 @@ def test_edit_reaches_properties_decorated_functions_and_closures(
 
 
 def test_deliberate_bug_can_edit_the_cluster_core() -> None:
-    bug = Bug("gossip.state.rate_limit:RateLimit.acquire", "return True", "return False", bool)
-    assert [function.__qualname__ for function in bug.compile()] == ["RateLimit.acquire"]
+    edit = Edit("gossip.state.rate_limit:RateLimit.acquire", "return True", "return False")
+    assert [function.__qualname__ for function in edit.compile()] == ["RateLimit.acquire"]

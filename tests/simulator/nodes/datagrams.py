@@ -34,6 +34,13 @@ def drop_rumors(sock: DatagramSocket, to: Address, data: bytes) -> bytes | None:
     return data if data.endswith(_NO_RUMORS) else None
 
 
-def reject(sock: DatagramSocket, to: Address, data: bytes) -> None:
-    """Answer with an ICMP error, as a firewall can."""
-    sock.network.scheduler.call_later(sock.network.latency_s, partial(sock.refuse, data, to))
+def reject_kinds(kinds: Collection[Kind]) -> DatagramFilter:
+    """Return a filter that answers with an ICMP error, as a firewall can."""
+
+    def reject(sock: DatagramSocket, to: Address, data: bytes) -> bytes | None:
+        if read_kind(data) not in kinds:
+            return data
+        sock.network.scheduler.call_later(sock.network.latency_s, partial(sock.refuse, data, to))
+        return None
+
+    return reject

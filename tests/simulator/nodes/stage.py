@@ -17,7 +17,7 @@ from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.messages import Keyring, Kind, RumorKind, decode, encode
 from pyredis_cluster.node.cluster.migration.job import JobState
 
-from .datagrams import between, drop_kinds, read_kind, reject
+from .datagrams import between, drop_kinds, reject_kinds
 from .machine import network
 from .machine.disk import Directory
 from .machine.network import Address, DatagramFilter, DatagramSocket, StreamSocket
@@ -159,11 +159,7 @@ class Stage:
 
     def hide_behind_firewall(self, node: Node) -> None:
         """Get a node marked as failed without its knowledge. It still gets its leases."""
-
-        def apply(sock: DatagramSocket, to: Address, data: bytes) -> bytes | None:
-            return data if read_kind(data) == Kind.LEASE_GRANT else reject(sock, to, data)
-
-        self._filter(self.nodes, [node], apply)
+        self._filter(self.nodes, [node], reject_kinds({*Kind} - {Kind.LEASE_GRANT}))
         self.censor(self.nodes, [node])
 
     def censor(self, sources: list[Node], targets: list[Node], kinds: Iterable[RumorKind] = RumorKind) -> None:

@@ -10,7 +10,7 @@ from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.node.cluster.migration.job import JobState
 
-from ..datagrams import between, drop_kinds, drop_rumors, read_kind, reject
+from ..datagrams import between, drop_kinds, drop_rumors, read_kind, reject_kinds
 from ..machine.network import Address
 from ..machine.scheduler import Waitable
 from ..settings import Settings
@@ -55,7 +55,9 @@ def _lose_updates(run: Injection, node: Node, stack: ExitStack) -> None:
 def _reject_datagrams(run: Injection, node: Node, stack: ExitStack) -> None:
     """Get a node marked as failed at once, while it runs and has its connections."""
     run.hit(node, detail="is behind a firewall")
-    stack.enter_context(run.world.network.filter_datagrams(between(run.world.data_nodes, [node], reject)))
+    stack.enter_context(
+        run.world.network.filter_datagrams(between(run.world.data_nodes, [node], reject_kinds({*Kind})))
+    )
 
 
 def _stall_streams(run: Injection, node: Node, stack: ExitStack) -> None:
@@ -133,11 +135,12 @@ def interrupted_migration(run: Injection) -> Steps:
     thread = world.operator.spawn("migration", partial(_start_migration, source, target.core.myself.id, slot))
     world.scheduler.wait_for_change(reached, world.settings.timeout_ms / 1000)
     process.before_output = None
-    world.scheduler.sleep(rng.uniform(0, rng.choice([0, 2, 10]) * world.network.latency_s))
+    world.scheduler.sleep(rng.uniform(0, rng.choice([0, 0, 2, 10]) * world.network.latency_s))
     with ExitStack() as stack:
-        hit = rng.choice([take_down, take_down, _lose_replies, _lose_updates, _stall_streams])
-        hit(run, run.choose([source, target]), stack)
-        if rng.random() < 0.5:  # This ends the job at once. Otherwise that takes a timeout.
+        hit = rng.choice([take_down, take_down, _lose_replies, _lose_replies, _lose_updates, _stall_streams])
+        hit(run, run.choose([source, target, target]), stack)
+        if rng.random() < 0.7:  # This ends the job at once. Otherwise that takes a timeout.
+            run.sleep_up_to(0.02)
             reset_streams(source, rng)
         run.load.burst()
         yield

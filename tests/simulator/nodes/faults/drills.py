@@ -107,16 +107,15 @@ def wait(run: Injection) -> None:
     primary, *_ = run.rng.choice(_list_shards(run))
     run.hit(primary)
     replicas, timeout_ms = len(primary.data.replication.primary.links), 10 * settings.timeout_ms
-    commands = {("WAIT", replicas): replicas}
-    if settings.persistence in ("always", "everysec"):
-        commands = run.rng.choice([commands, {("WAITAOF", 1, replicas): [1, replicas]}])
+    is_aof = settings.persistence in ("always", "everysec") and run.rng.random() < 0.5
+    command, counts = ("WAITAOF", [1, replicas]) if is_aof else ("WAIT", [replicas])
     tags = [tag for tag in run.load.tags if not settings.is_cluster or primary.data.cluster.owns_all([tag_slot(tag)])]
     with primary.connect() as connection:
         for tag in tags[:1]:
             connection.call("INCR", f"drill:{{{tag}}}")
-        for command, expected in commands.items():
-            if (reply := connection.call(*command, timeout_ms, timeout_ms=2 * timeout_ms)) != expected:
-                raise OperatorError(f"{command} returns {reply}")
+        reply = connection.call(command, *counts, timeout_ms, timeout_ms=2 * timeout_ms)
+    if reply != (counts if is_aof else replicas):
+        raise OperatorError(f"{command} returns {reply}")
 
 
 # Files

@@ -66,8 +66,8 @@ def crash_loop(run: Injection) -> Steps:
     """Crash a node again while it starts or soon after, so that the next process loads what this one has left."""
     node = run.hit_one(run.world.data_nodes)
     for _ in range(run.rng.randint(2, 3)):
-        crash = run.rng.choice([node.machine.cut_power, partial(node.process.terminate, signal.SIGKILL)])
-        _interrupt(run, node, crash)
+        kill = partial(node.process.terminate, signal.SIGKILL)
+        _interrupt(run, node, kill if run.rng.random() < 0.5 else node.machine.cut_power)
         node.start()
         run.sleep_up_to(run.rng.choice([0, 0.02, 0.2]))
     yield

@@ -11,6 +11,7 @@ from functools import partial
 
 from ..edits import Patch
 from ..isolation import prepare, run_one
+from ..known_faults import recognize
 from ..plan import Plan
 from ..run import Result
 from .baseline import Baseline, load_baselines, run_patched
@@ -59,9 +60,9 @@ def _search(mutant: Mutant, baselines: list[Baseline]) -> tuple[str, str]:
         return NOT_REACHED, ""
     patch, changed_traces = mutant.compile(), 0
     for runs, baseline in enumerate(baselines, start=1):
-        result = run_one(Plan.choose(baseline.seed), partial(_run_limited, patch, baseline))
-        if result.violation:
-            return FOUND, f" in run {runs}, by seed {baseline.seed} ({result.kind})"
+        result = run_one(plan := Plan.choose(baseline.seed), partial(_run_limited, patch, baseline))
+        if result.violation and not recognize(plan.settings, result):  # Any edit can steer a run into a known fault.
+            return FOUND, f" in run {runs}, by seed {baseline.seed} ({result.violation.splitlines()[0]:.100})"
         changed_traces += result.trace != baseline.trace
     return SURVIVED, f" {len(baselines)} seeds, and changed the trace of {changed_traces}"
 
