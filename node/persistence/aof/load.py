@@ -21,6 +21,7 @@ from ...host.system import HOST, monotonic
 from ...protocol.errors import is_internal_error, is_missing_dependency
 from ...protocol.parser import RequestParser
 from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
+from ...storage.codecs.rdb import MAGIC, MAGIC_VALKEY
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from .blocks import BlockReader, is_damaged_header
 from .directory import ID_AUX, ID_MARK, AofFiles
@@ -29,7 +30,6 @@ from .writer import HISTORY_MARK
 
 log = logging.getLogger("pyredis")
 
-RDB_MARK: Final = b"REDIS"
 BULK_MAX_BYTES: Final = 1 << 40
 """Effectively unlimited: a value that was once accepted must load, whatever proto-max-bulk-len is now."""
 
@@ -88,7 +88,7 @@ class AofLoad:
         try:
             with HOST.open_reader(path) as file:
                 rest = b""
-                if file.read(len(RDB_MARK)) == RDB_MARK:
+                if file.read(len(MAGIC_VALKEY)).startswith((MAGIC, MAGIC_VALKEY)):
                     file.seek(0)
                     load = self._create_snapshot_load(path)
                     yield from self._read_snapshot(load, file, entry.name)

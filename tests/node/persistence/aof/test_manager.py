@@ -212,6 +212,15 @@ def test_rdb_file_is_loaded_if_there_is_no_aof(start: Start, make_node: Any) -> 
     assert start().ask("GET", "a") == b"1"
 
 
+@pytest.mark.parametrize("header", [b"REDIS0011", b"VALKEY080"])
+def test_base_file_of_another_server_is_loaded(start: Start, header: bytes) -> None:
+    string_entry, end_without_checksum = b"\0\x01k\x01v", b"\xff" + bytes(8)
+    DIRECTORY.mkdir()
+    (DIRECTORY / "appendonly.aof.1.base.rdb").write_bytes(header + string_entry + end_without_checksum)
+    MANIFEST.write_text("file appendonly.aof.1.base.rdb seq 1 type b\n")
+    assert start().ask("GET", "k") == b"v"
+
+
 def test_incomplete_last_command_is_truncated(start: Start) -> None:
     write(start(), "SET", "a", "1")
     whole = INCREMENT.read_bytes()
