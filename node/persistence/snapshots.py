@@ -16,6 +16,8 @@ from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final, Protocol
 
+from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of
+
 from ..config.kinds import ConfigError
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
@@ -108,9 +110,11 @@ class Persistence:
         self.scheduled = False
         """Whether a background save starts as soon as no child is running (BGSAVE SCHEDULE)."""
         self._saved_dirty = self._keyspace.dirty
-        self._dirty_at_fork = 0
+        self._dirty_at_fork = self._slots_at_fork = 0
         self._is_file_obsolete = False
         """Whether a full sync has replaced the dataset since the RDB file was written."""
+        self._saved_slots = ALL_SLOTS if self.has_file else 0
+        """In a cluster, the slots that may have keys in the RDB file, or in the one that a child is writing."""
         self._child_keys = 0
         self._child_started_ms = 0
         self._last_try_ms = 0
@@ -127,6 +131,7 @@ class Persistence:
             self.lock.acquire(self.rdb_path)
 
     def _on_file_change(self) -> None:
+        self._saved_slots |= ALL_SLOTS if self.has_file else 0
         try:
             self.claim()
         except FileInUseError as error:
@@ -144,6 +149,13 @@ class Persistence:
     def has_file(self) -> bool:
         """Whether the RDB file exists."""
         return bool(self._config.dbfilename) and HOST.exists(self.rdb_path)
+
+    def may_have_saved(self, slots: Iterable[int]) -> bool:
+        """Return whether a restart from the RDB file could load keys of any of these slots."""
+        return bool(self._saved_slots & mask_of(slots))
+
+    def _find_used_slots(self) -> int:
+        return mask_of(self._keyspace.list_used_slots()) if self._config.cluster_enabled else 0
 
     @property
     def child_active(self) -> bool:
@@ -195,6 +207,7 @@ class Persistence:
     def save(self) -> bool:
         """Write the RDB file in the foreground (SAVE) and return whether that succeeded. O(data)."""
         self.saves += 1
+        self._saved_slots |= (slots := self._find_used_slots())
         try:
             fsync = self._config.rdb_save_incremental_fsync
             self._protect_damaged_files()
@@ -205,15 +218,15 @@ class Persistence:
             log.warning("Failed saving the DB: %s", error)
             return False
         log.info("DB saved on disk")
-        self._record_success(self._keyspace.dirty)
+        self._record_success(self._keyspace.dirty, slots)
         return True
 
     def _protect_damaged_files(self) -> None:
         if self.context.state.is_damaged:
             raise OSError(errno.EIO, "this node's data files are damaged, and it has no data to replace them with")
 
-    def _record_success(self, dirty: int) -> None:
-        self._saved_dirty = dirty
+    def _record_success(self, dirty: int, slots: int) -> None:
+        self._saved_dirty, self._saved_slots = dirty, slots
         self._is_file_obsolete = False
         self.last_save = self._clock.instant()
         self.consecutive_failures = 0
@@ -234,7 +247,8 @@ class Persistence:
 
         if self.child is None:
             self._last_try_ms = self._clock.monotonic_ms
-            self._dirty_at_fork = self._keyspace.dirty
+            self._dirty_at_fork, self._slots_at_fork = self._keyspace.dirty, self._find_used_slots()
+            self._saved_slots |= self._slots_at_fork
         try:
             self.lock.acquire(path)
             # The AOF grows while the child runs.
@@ -332,7 +346,7 @@ class Persistence:
     def _on_save_exit(self, child: Child) -> None:
         if child.error is None:
             log.info("Background saving terminated with success")
-            self._record_success(self._dirty_at_fork)
+            self._record_success(self._dirty_at_fork, self._slots_at_fork)
             return
         with contextlib.suppress(OSError):
             HOST.unlink(temporary_rdb_path(child.pid))

@@ -63,21 +63,79 @@ def test_source_of_a_slot_keeps_it_when_it_replaces_the_target(world: World) -> 
     assert source.call("GET", "b") == b"moved"
 
 
-@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
-def test_import_does_not_adopt_the_keys_of_an_earlier_ownership(world: World) -> None:
+def crash(world: World, node: Node) -> None:
+    node.machine.cut_power()
+    node.start()
+    settle(world)
+
+
+def start_moving_back(owner: Node, target: Node) -> None:
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", owner.core.myself.id)
+    owner.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
+
+
+@pytest.mark.parametrize("route", ["importing", "node", "job"])
+@pytest.mark.parametrize("persistence", ["rdb", "no"])
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_returning_slot_does_not_bring_back_deleted_keys(world: World, persistence: str, route: str) -> None:
     first, second = world.nodes
     first.call("SET", "b", "old")
     first.call("SAVE")
-    move_key(first, second)
-    close_slot(first, second)
+    first.machine.disk.sync_all()
+    first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", second.core.myself.id)
     settle(world)
     second.call("DEL", "b")
     second.call("SAVE")
-    first.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", second.core.myself.id)
-    second.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", first.core.myself.id)
-    first.process.terminate(signal.SIGKILL)
-    first.start()
+    second.machine.disk.sync_all()
+    if route == "importing":
+        start_moving_back(second, first)
+        crash(world, first)
+    if route == "job":
+        second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", first.core.myself.id)
+    else:
+        close_slot(second, first)
     settle(world)
-    close_slot(second, first)
-    settle(world)
+    crash(world, first)
     assert first.call("GET", "b") is None
+
+
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_import_does_not_adopt_the_keys_of_an_abandoned_one(world: World) -> None:
+    owner, target = world.nodes
+    move_key(owner, target)
+    target.call("SAVE")
+    with target.connect() as connection:
+        connection.call("ASKING")
+        connection.call("DEL", "b")
+    for node in world.nodes:
+        node.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+    start_moving_back(owner, target)
+    crash(world, target)
+    assert not target.data.keyspace.count_in_slot(SLOT)
+
+
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_empty_slots_need_no_snapshot_if_the_last_one_has_none_of_their_keys(world: World) -> None:
+    source, target = world.nodes
+    target.call("SAVE")
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", target.core.myself.id)
+    start_moving_back(source, target)
+    close_slot(source, target)
+    settle(world)
+    assert target.data.cluster.owns_all([0, SLOT])
+    assert target.data.persistence.saves == 1
+
+
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_import_inside_a_transaction_is_rejected_until_the_old_keys_are_off_the_disk(world: World) -> None:
+    first, second = world.nodes
+    first.call("SET", "b", "old")
+    first.call("SAVE")
+    first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", second.core.myself.id)
+    settle(world)
+    with first.connect() as connection:
+        for expected in ("TRYAGAIN", "OK"):
+            connection.call("MULTI")
+            connection.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", second.core.myself.id)
+            assert expected in str(connection.call("EXEC"))
+            world.scheduler.sleep(0.5)

@@ -159,9 +159,14 @@ class IncomingMigration:
     def save(self, token: bytes) -> None:
         """Handle SAVE: put the keys on disk, and then send `token` between two replies. A repeated token is ignored."""
         if token != self._save_token:
-            # Writes are paused during a later SAVE, so that one is for this node only.
-            request = self._migrations.checkpoints.request if self._save_token else self._migrations.save_shard
-            self._save_token, self._checkpoint = token, request()
+            self._save_token, self._checkpoint = token, self._start_save()
+
+    def _start_save(self) -> Checkpoint:
+        migrations = self._migrations
+        if not any(map(self._context.keyspace.count_in_slot, self.job.slots)):
+            return migrations.save_empty_slots(self.job.slots) or Checkpoint(is_saved=True)
+        # Writes are paused during a later SAVE, so that one is for this node only.
+        return migrations.checkpoints.request() if self._save_token else migrations.save_shard()
 
     def _report_checkpoint(self) -> None:
         if self._checkpoint is None or self._checkpoint.is_saved is None:

@@ -83,8 +83,6 @@ class Migrations:
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(self.context, self.blocking, self.reactor, self.cluster, self.on_purge_progress)
         self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
-        self._purge_save = self.purge.revision, Checkpoint(is_saved=True)
-        """The last result of `save_purges`, after the revision that it covers."""
         self._shard_saves: dict[Checkpoint, tuple[Checkpoint, int]] = {}
         """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
         self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
@@ -346,22 +344,20 @@ class Migrations:
     def save_slot(self, slot: int) -> Checkpoint | None:
         """Start saving the keys that MIGRATE has put in a slot. Return None if there is nothing to wait for."""
         if not self._keyspace.count_in_slot(slot):
-            return None
+            return self.save_empty_slots([slot])
         if self.is_shard_persistent:
             return self.save_shard()
         self.ask_replicas_to_save()
         return None
 
-    def save_purges(self) -> Checkpoint | None:
-        """Start replacing a snapshot that may have keys of slots which have left. Return None if there is none."""
-        # 1. A saves a key, and moves its slot to B. 2. B deletes the key. 3. A starts to import the slot, and crashes.
-        # 4. A loads the key, and takes it for one that it has imported.
-        if self.replication.append_only.is_on or not self.replication.persistence.has_file:
-            return None
-        revision, checkpoint = self._purge_save
-        if revision != self.purge.revision or checkpoint.is_saved is False:
-            self._purge_save = self.purge.revision, self.checkpoints.request()
-        return self._purge_save[1]
+    def save_empty_slots(self, slots: Sequence[int]) -> Checkpoint | None:
+        """Start saving that arriving slots have no keys here. Return None if the files cannot have any."""
+        # 1. A saves a key, and moves its slot to B. 2. B deletes the key, and saves. 3. The slot returns to A.
+        # 4. A crashes, loads the key, and takes it for one that it has imported.
+        empty = [slot for slot in slots if not self._keyspace.count_in_slot(slot)]
+        if empty and self.replication.append_only.is_on:
+            return Checkpoint(is_saved=self.replication.append_only.sync())
+        return self.checkpoints.request() if self.replication.persistence.may_have_saved(empty) else None
 
     def track_moved_keys(self, slot: int, token: bytes) -> None:
         """Remember a source's token for as long as the keys that it sends with MIGRATE cannot have been dropped."""
@@ -457,7 +453,6 @@ class Migrations:
     def on_promotion(self) -> None:
         """Schedule a purge of the keys that the old primary had from unfinished or completed migrations."""
         self._promotion_check = self.cluster.start_convergence_check()
-        self.purge.revision += 1  # The old primary's purges may be later than this node's snapshot.
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""

@@ -382,9 +382,8 @@ class OutgoingMigration:
     # Saving on the target
 
     def _needs_first_save(self) -> bool:
-        """Return whether the keys may be on this shard's disks, and the target has not been asked to save them."""
-        has_keys = self.job.keys_moved > 0 or self._tail.written_bytes > 0
-        return self._save is None and has_keys and self._migrations.is_shard_persistent
+        """Return whether the keys, or their deletion, may be on this shard's disks, and no SAVE has been sent."""
+        return self._save is None and self._migrations.is_shard_persistent
 
     def _needs_another_save(self) -> bool:
         """Return whether writes since the last SAVE may have reached one of this shard's disks."""

@@ -37,12 +37,9 @@ class SlotPurge:
     def __post_init__(self) -> None:
         self._slots: dict[int, None] = {}
         self._wake = trio.Event()
-        self.revision = 0
-        """Grows whenever slots are queued or keys are deleted."""
 
     def add(self, slots: Iterable[int]) -> None:
         """Queue the slots that have keys. Their owner is checked again before each deletion."""
-        self.revision += 1
         count = self.context.keyspace.count_in_slot
         self._slots.update((slot, None) for slot in slots if count(slot))
         if self._slots:
@@ -79,7 +76,6 @@ class SlotPurge:
                 for key in keys:
                     database.drop(key, 1, b"")  # No keyspace event, because the key still exists elsewhere.
                 self.context.journal.append(database.index, [b"DEL", *keys])
-                self.revision += 1
                 removed = True
                 if not has_time():
                     return True

@@ -305,7 +305,9 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
         server.migrations.require_no_leftovers(slot)  # Otherwise the snapshot would have them too.
-        checkpoint = server.migrations.save_purges() if client.may_block else None
+        checkpoint = server.migrations.save_empty_slots([slot])
+        if checkpoint is not None and checkpoint.is_saved is None and not client.may_block:
+            raise CommandError("This node must first save a snapshot, which cannot happen inside MULTI", "TRYAGAIN")
         return cluster.run_when_answered(client, args, lambda: _start_importing(server, slot, node_id), checkpoint)
     elif action == b"node" and len(args) == 5:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
