@@ -706,7 +706,6 @@ class Bus(LocalReplication):
                 self._become_primary()
             else:
                 self.durability.end_epoch()
-            self.durability.on_restart()
             self._migrations.on_slots_lost(adopt_loaded_slots(core, self._keyspace))
         self.apply_effects()
 

@@ -14,7 +14,7 @@ from pyredis_cluster.gossip.model.position import FLAG_NAMES
 from ..config.kinds import ConfigError
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
-from ..execution.command import CHECK_ANY, CHECK_WRITE, Command
+from ..execution.command import CHECK_ANY, Command
 from ..execution.connection import close_unanswered
 from ..execution.dispatch.replay import RECORD
 from ..protocol.errors import CommandError
@@ -92,7 +92,7 @@ class Durability:
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
         if holds_output:
             if not was_synchronous:
-                self.output.committed_changes = self._context.keyspace.dirty
+                self.output.committed_changes, self._has_unreplicated_writes = self._context.keyspace.dirty, False
             self._update_replica_count()
             self.output.enable()
         else:
@@ -132,8 +132,7 @@ class Durability:
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes
         if rejects_writes:
-            bits = CHECK_ANY if self._has_unreplicated_writes else CHECK_WRITE
-            self._context.admission.add(Admission.MIN_SYNC_REPLICAS, bits, self._reject_for_shortage)
+            self._context.admission.add(Admission.MIN_SYNC_REPLICAS, CHECK_ANY, self._reject_for_shortage)
         else:
             self._context.admission.remove(Admission.MIN_SYNC_REPLICAS)
 
@@ -174,15 +173,12 @@ class Durability:
         """End the data's epoch. Later entries do not raise its position until this primary has won a new one."""
         journal = self._journal
         journal.epoch.end(journal.offset)
-        self.output.committed_changes, self._has_unreplicated_writes = self._context.keyspace.dirty, False
+        # 1. A has a write that too few replicas have. 2. A restarts, or a replica with that write replaces it.
+        # 3. The others drop out before they have synced. The write is still in flight, so no client may read it.
+        has_other_copies = len(self._core.copies.holders(self._core.myself)) > 1
+        self.output.committed_changes = -1 if has_other_copies else self._context.keyspace.dirty
+        self._has_unreplicated_writes = has_other_copies and self._rejects_writes
         self._append_epoch()
-
-    def on_restart(self) -> None:
-        """Treat the loaded data as in flight until it is committed, if the shard has other copies."""
-        # 1. A saves a write that its replica lacks, and restarts. 2. The replica drops out before it has synced.
-        # 3. A client reads the write. 4. A loses its disk, and the replica takes over without the write.
-        if len(self._core.copies.holders(self._core.myself)) > 1:
-            self.output.committed_changes = -1
 
     def _append_epoch(self) -> None:
         for entry in self._journal.epoch.entries():
@@ -277,7 +273,7 @@ class Durability:
             with CORE_SECTION:
                 if self._core.leadership.followers.on_ack(node_id, incarnation, offset):
                     self._bus.apply_effects_soon()
-            self.output.schedule_release()
+            self.output.on_ack()
 
     def on_full_sync(self, node_id: str) -> None:
         if self.is_sync:

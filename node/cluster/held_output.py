@@ -108,8 +108,15 @@ class HeldOutput:
                 self.committed_changes = self._keyspace.dirty
         return self.committed_offset
 
+    def on_ack(self) -> None:
+        """Release what a replica has acknowledged. A write can also be committed without any reply waiting for it."""
+        if self._batches:
+            self._reactor.schedule(self)
+        else:
+            self.update_commit()
+
     def schedule_release(self) -> None:
-        """Have held output checked again, because an acknowledgement or a lease has arrived."""
+        """Have held output checked again, because a lease may have arrived."""
         if self._batches:
             self._reactor.schedule(self)
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from functools import partial, wraps
 from typing import Any
 
@@ -294,11 +294,10 @@ def test_leader_is_erased_before_its_epoch_reaches_a_replica(stage: Stage) -> No
     stage.sleep(1)
 
 
-@history(
-    {"doubting the loaded writes": Edit("cluster.bus:Bus.on_data_loaded", "self.durability.on_restart()", "pass")},
-    shards=1,
-    min_sync_replicas=1,
-)
+TRUST_IN_THE_TAIL = Edit("cluster.durability:Durability.end_epoch", "> 1", "< 0")
+
+
+@history({"doubting the loaded writes": TRUST_IN_THE_TAIL}, shards=1, min_sync_replicas=1)
 def test_primary_restarts_with_a_write_that_its_replica_never_gets(stage: Stage) -> None:
     a, b = stage.nodes
     stage.add_witnesses(1, at=a)
@@ -309,6 +308,32 @@ def test_primary_restarts_with_a_write_that_its_replica_never_gets(stage: Stage)
     stage.set_requests("reads", a)
     stage.start(a)
     stage.sleep(1)
+
+
+@trio({"doubting the inherited writes": TRUST_IN_THE_TAIL}, min_sync_replicas=2)
+def test_replica_is_promoted_with_a_write_that_another_never_gets(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.stall(c)
+    stage.wait_for(lambda: list_followers(a) == {b.core.myself.id})
+    stage.set_requests("reads", a, b)
+    stage.send(b, "CLUSTER", "FAILOVER")
+    stage.wait_for(lambda: is_leader(b))
+    stage.sleep(0.2)
+
+
+@history({}, shards=1, min_sync_replicas=1)
+def test_reads_continue_if_the_last_write_was_replicated_without_a_reply(stage: Stage) -> None:
+    a, b = stage.nodes
+    stage.add_witnesses(1, at=a)
+    stage.set_requests("none", a, b)
+    stage.sleep(0.05)
+    with closing(stage.world.access.connect(a.address)) as silent:
+        silent.send("CLIENT", "REPLY", "OFF")
+        silent.send("SET", stage.key, 1000)
+        stage.sleep(0.05)
+        stage.kill(b)
+        stage.wait_for(lambda: not list_followers(a))
+    assert a.call("GET", stage.key) == b"1000"
 
 
 # Sync mode: leases
