@@ -17,7 +17,7 @@ from tests.simulator.nodes.plan import Plan
 from tests.simulator.nodes.truth import rules
 
 ROOT = Path(__file__).parents[2]
-FIXED_SEEDS = (8, 20, 26, 41)
+FIXED_SEEDS = (6, 20, 31, 35)
 """Cheap ones, of each kind of topology."""
 RUNS_PER_BUG_MAX = 60
 

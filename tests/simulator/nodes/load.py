@@ -92,7 +92,7 @@ class Load:
         ]
         if self.wipes_databases:
             self.workloads, self._workers, self._sessions = [], [], []
-        self._swarm = Swarm(world, self.tags, gateways, wipes_databases=self.wipes_databases)
+        self.swarm = Swarm(world, self.tags, gateways, wipes_databases=self.wipes_databases)
 
     def _list_gateways(self) -> list[Address]:
         return [Address(node.machine.ip, GATEWAY_PORT) for node in self._world.relays or self._world.data_nodes]
@@ -120,7 +120,7 @@ class Load:
         workers: list[Worker | Session] = [*self._workers, *self._sessions]
         placed = zip(cycle(self._world.applications), workers)
         threads = [process.spawn("client", partial(self._run, worker)) for process, worker in placed]
-        with self._swarm.running():
+        with self.swarm.running():
             yield
             self._is_running = False
             self._wakeup.notify()
@@ -130,7 +130,7 @@ class Load:
     def burst(self) -> None:
         self._burst_until_s = self._world.scheduler.now_s + BURST_S
         self._wakeup.notify()
-        self._swarm.burst()
+        self.swarm.burst()
 
     def _run(self, worker: Worker | Session) -> None:
         scheduler = self._world.scheduler
@@ -148,4 +148,4 @@ class Load:
             worker.recorder.client.close()
         for session in self._sessions:
             session.close()
-        self._swarm.close()
+        self.swarm.close()

@@ -69,6 +69,7 @@ _SMALL_LIMITS = {
     "cluster.held_output.CONNECTION_MAX_BYTES": 16,
     "cluster.held_output.UNCOMMITTED_MAX_BYTES": 128,
     "cluster.migration.incoming.READ_BYTES": 100,
+    "cluster.migration.migrations.OUTGOING_ACTIVE_MAX": 1,
     "cluster.migration.outgoing.HANDOFF_BACKLOG_BYTES": 200,
     "cluster.migration.outgoing.WINDOW_BYTES": 300,
     "cluster.migration.purge.KEYS_PER_DEL": 2,
@@ -170,7 +171,7 @@ class Settings:
         if persistence not in ("none", "rdb"):
             directives |= {"appendonly": "yes", "appendfsync": persistence, "save": rng.choice(['""', '""', "2 1"])}
         if is_sync:
-            directives |= {"cluster-durability": "sync", "min-sync-replicas": rng.randint(0, min(1, replicas))}
+            directives |= {"cluster-durability": "sync", "min-sync-replicas": rng.randint(0, replicas)}
         if password := rng.choice([None, None, PASSWORD]):
             directives |= dict.fromkeys(["requirepass", "masterauth"], password)
         limits = {name: value for name, value in _SMALL_LIMITS.items() if rng.random() < 0.4}
@@ -225,6 +226,10 @@ class Settings:
     @property
     def has_sentinels(self) -> bool:
         return self.topology == "sentinel"
+
+    @property
+    def min_sync_replicas(self) -> int:
+        return int(str(self.directives.get("min-sync-replicas", 0)))
 
     @property
     def has_aof(self) -> bool:

@@ -146,6 +146,7 @@ def _move(run: Injection, start: Callable[[Node, Node, int], object]) -> None:
     if not run.load.wipes_databases and len(shards := _list_shards(run)) > 1:
         source, target, slot = plan_move(run, [primary for primary, *_ in shards])
         first_line = len(run.world.timeline.lines)
+        run.load.swarm.hammer(slot)
         start(source, target, slot)
         _require(
             run,

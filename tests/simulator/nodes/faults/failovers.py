@@ -63,7 +63,7 @@ def _can_lose(world: World, node: Node) -> bool:
     is_replaceable = node is not shard[0] or len(shard) > 1
     if not settings.is_cluster:
         return is_replaceable
-    has_enough_copies = len(shard) - 2 >= node.data.config.min_sync_replicas * settings.is_sync
+    has_enough_copies = len(shard) - 2 >= settings.min_sync_replicas
     return is_replaceable and has_enough_copies and len(world.data_nodes) > 2
 
 

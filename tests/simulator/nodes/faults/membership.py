@@ -118,7 +118,8 @@ def join(run: Injection) -> Steps:
 @fault(2, is_planned=True, applies=can_empty_a_node)
 def leave(run: Injection) -> None:
     """Remove a replica that its shard can spare, or a primary without slots."""
-    world, size_min = run.world, min(2, 1 + run.world.settings.replicas)
+    world = run.world
+    size_min = 1 + max(min(1, world.settings.replicas), world.settings.min_sync_replicas)
     shards = world.list_shards() if len(world.data_nodes) > 3 else []
     spare = [node for shard in shards if len(shard) > size_min for node in shard[1:]]
     spare += [primary for primary, *replicas in shards if not replicas and not primary.core.myself.owned]

@@ -108,7 +108,7 @@ def change_catalog(run: Injection) -> None:
 
 
 def _can_spare_a_replica(settings: Settings) -> bool:
-    return _has_shards(settings) and settings.replicas > 0 and not settings.directives.get("min-sync-replicas")
+    return _has_shards(settings) and settings.replicas > 0 and not settings.min_sync_replicas
 
 
 @fault(0.7, is_planned=True, applies=_can_spare_a_replica)
@@ -202,7 +202,7 @@ def run_reshard(run: Injection, target: Node, slot: int) -> None:
 @fault(1.5, is_planned=True, applies=_has_shards)
 def import_slots(run: Injection) -> None:
     source, target, slot = plan_move(run)
-    if run.world.settings.directives.get("min-sync-replicas") and [target] in run.world.list_shards():
+    if run.world.settings.min_sync_replicas and [target] in run.world.list_shards():
         raise OperatorError("a spare would retry until it has a replica")
     target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
     if run.load.wipes_databases:  # Each flush makes the import start again, so it might never end.

@@ -66,21 +66,36 @@ def _list_data_files(disk: Disk) -> list[str]:
     return [path for path in paths if not path.endswith(".lock") and read_file(disk, path)]
 
 
-@fault(3, applies=lambda settings: settings.persistence != "none")
+@fault(2, applies=lambda settings: settings.persistence != "none")
 def wrong_data_file(run: Injection) -> Steps:
-    """Replace the snapshot or one file of the AOF. If the node rejects the result, the operator puts the file back."""
+    """Replace the snapshot or a file of the AOF. Few replacements are subtle, so try several in a row."""
     node = run.choose([each for each in run.world.data_nodes if each.is_ready and not each.may_exit])
-    if node.data.append_only.is_on and run.rng.random() < 0.4:  # During a rewrite, the AOF has more files.
+    if node.data.append_only.is_on and run.rng.random() < 0.5:  # An unfinished rewrite leaves more files.
         node.call("BGREWRITEAOF")
         run.load.burst()
         run.sleep_up_to(0.02)
-    has_aof = node.is_ready and node.data.append_only.is_on
-    node.machine.disk.sync_all()  # A node does not sync its second record of the AOF's files.
-    _stop_one(run, [node])
+    for _ in range(run.rng.randint(0, 5)):
+        for _ in _start_with_wrong_file(run, node):
+            _wait_until_started(run, node)
+        _wait_until_started(run, node)
+    yield from _start_with_wrong_file(run, node)
+
+
+def _wait_until_started(run: Injection, node: Node) -> None:
+    for _ in range(20):
+        if node.is_running and not node.is_ready:
+            run.world.scheduler.sleep(0.005 * run.world.settings.slowdown)
+
+
+def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
+    """If the node rejects the file, the operator puts the right one back."""
     disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
-    if not (paths := _list_data_files(disk)):
-        node.start()
+    if not node.is_ready or not (paths := _list_data_files(disk)):
         return
+    has_aof = node.data.append_only.is_on
+    run.hit(node)
+    disk.sync_all()  # A node does not sync its second record of the AOF's files.
+    node.machine.cut_power()
     path = run.rng.choice(paths)
     original, versions = read_file(disk, path), {"old": disk.overwritten[path][-2:], "copied": _list_copies(run, path)}
     _replace(run, node, path, versions | {"deleted": [None] * (run.rng.random() < 0.3)})

@@ -21,6 +21,7 @@ IDLE_PAUSE_MAX_S = 3.0
 BUSY_PAUSES_MAX_S = (0.0002, 0.002, 0.005, 0.03)
 """What a client is to interrupt may take anything from a round trip to many."""
 PIPELINES_PER_MIGRATION_STEP = 2
+PIPELINES_PER_HAMMER = 8
 
 _BEGINNINGS = re.compile(
     "started by pid|Partial resynchronization request|MASTER MODE|FAILOVER requested|Manual failover|election"
@@ -98,6 +99,12 @@ class Swarm:
         """Write to some of the slots, because a fault is about to begin."""
         for lane in self._rng.sample(self._lanes, max(2, len(self._lanes) // 2)):
             lane.hurry(self._rng.randint(1, 2))
+
+    def hammer(self, slot: int) -> None:
+        """Keep writing to one slot for a while."""
+        for lane in self._lanes:
+            if lane.writer.slot == slot:
+                lane.hurry(PIPELINES_PER_HAMMER)
 
     def on_change(self, timeline: Timeline) -> None:
         if self._is_running and _BEGINNINGS.search(timeline.lines[-1]):

@@ -107,7 +107,10 @@ class Disks:
         """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
         head = target.lowest
         for saved, is_synced in (source.promise.after_crash, False), (source.promise.after_power_cut, True):
-            if entries := {entry for entry in saved.content & head.content if entry.key.slot == slot}:
+            later = source.lowest.since(source.lowest.meet(saved))
+            changed = {key for each in later if not each.is_move for key in each.changes}  # A value can recur.
+            kept = (entry for entry in saved.content & head.content if entry.key not in changed)
+            if entries := {entry for entry in kept if entry.key.slot == slot}:
                 first = next(each for each in head.ancestors() if each.parent and not entries <= each.parent.content)
                 if is_atomic:  # After MIGRATE, the target saves later, and the source keeps copies until then.
                     self._require(target, first, is_synced=is_synced, action=f"claimed slot {slot} with")

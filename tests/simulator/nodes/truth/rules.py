@@ -111,12 +111,10 @@ def _is_intact(winner: Copy, version: Version, shard: Shard, reports: list[Repor
 
 
 class ClusterRules(Rules):
-    def _is_forced(self, winner: Copy) -> bool:
-        return self._now_s <= self._forced_s.get(winner.node, -inf) + FORCE_S
-
     def may_drop_tail(self, winner: Copy) -> bool:
         """The new data may "lack only the tail that an election has dropped"."""
-        return winner.has_been_replica and not self._is_forced(winner)
+        failover = winner.data.cluster.core.stats.last_failover
+        return failover is not None and failover.kind in ("automatic", "manual")
 
     def find_shard_id(self, data: DataNode) -> str:
         return data.cluster.core.myself.record.shard_id
@@ -129,7 +127,7 @@ class ClusterRules(Rules):
     def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         if winner.data.state.is_synchronous and self._world.settings.is_sync:
             yield from self._list_sync_claims(shard, winner)
-        elif not self._is_forced(winner):
+        elif self._now_s > self._forced_s.get(winner.node, -inf) + FORCE_S:
             yield from self._list_async_claims(shard, winner, version)
 
     @staticmethod
