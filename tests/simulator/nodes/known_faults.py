@@ -60,6 +60,12 @@ KNOWN_FAULTS = {
         r"stalled: the drill change-catalog fails: .*(NOQUORUM|no reply)",
         r"drills: change-catalog",
     ),
+    "sentinel-needs-fast-replies": KnownFault(
+        "Sentinel drops a link after half its timeout, and with it the reply that would have come in time.",
+        lambda settings: settings.has_sentinels and settings.is_slow,
+        r"stalled: the drill \S+ fails: it has caused .*\+sdown",
+        r"\+sdown.*-sdown",
+    ),
     "joiner-erases-its-promise": KnownFault(
         "A node that has just joined erases its first promise, so two first changes of the catalog can both be chosen.",
         lambda settings: settings.is_cluster,
