@@ -42,7 +42,7 @@ class Keys:
             elif command is None:
                 self._check_expired(copy, key, old, new)
                 self._add(key, _Write(new, copy.shard))
-            elif key.slot in copy.ceded_slots and key.slot not in copy.data.cluster.core.slot_map.importing:
+            elif self._has_ceded(copy, key.slot):
                 self._fail("lost-write", f"{copy} has changed {key} after another shard has taken its slot")
             elif command.name == "migrate" and old is not None:
                 version.is_move = True
@@ -94,6 +94,11 @@ class Keys:
         is_equal = arrived and (arrived.value, arrived.expiry_ms is None) == (entry.value, entry.expiry_ms is None)
         if not is_equal and entry.due_ms > self._versions.now_ms:
             self._fail("wrong-data", f"{copy} has moved {entry.key}, which was {entry}, and has arrived as {arrived}")
+
+    def _has_ceded(self, copy: Copy, slot: int) -> bool:
+        """Return whether a copy has handed a slot off, and the slot is neither back in its shard nor on its way."""
+        is_away = slot in copy.ceded_slots and self._owners[slot][0] is not copy.shard
+        return is_away and slot not in copy.data.cluster.core.slot_map.importing
 
     def take_slots(self, leader: Copy) -> Iterator[tuple[int, Shard]]:
         """Record a leader's claims. Yield each slot that it has won from another shard, with that shard."""
