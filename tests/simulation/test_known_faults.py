@@ -99,12 +99,12 @@ def test_catalog_changes_on_slow_machines(world: World) -> None:
 
 
 @known("sentinel-needs-fast-replies", "+sdown")
-@simulated(topology="sentinel", replicas=1)
+@simulated(topology="sentinel", replicas=1, slow_s=0.15)
 def test_sentinel_waits_for_replies_that_come_within_its_timeout(world: World) -> None:
-    world.scheduler.sleep(2)  # Sentinel never drops a new link.
+    world.scheduler.sleep(20)  # Sentinel never drops a new link.
     [primary], first_line = world.list_primaries(), len(world.timeline.lines)
     primary.machine.delay_s = 0.4 * world.settings.sentinel.down_after_ms / 1000
-    world.scheduler.sleep(60)
+    world.scheduler.sleep(300)
     assert not [line for line in world.timeline.lines[first_line:] if "+sdown" in line]
 
 
