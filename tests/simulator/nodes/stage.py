@@ -21,7 +21,7 @@ from .datagrams import between, drop_kinds, reject_kinds
 from .machine import network
 from .machine.disk import Directory
 from .machine.network import Address, DatagramFilter, DatagramSocket, StreamSocket
-from .script import settle, wait_for
+from .script import partitioned, settle, wait_for
 from .settings import CLUSTER_SECRET
 from .timeline import Violation
 from .truth import Truth
@@ -147,9 +147,7 @@ class Stage:
         self._faults.enter_context(self.world.network.cut(paths))
 
     def isolate(self, *side: Node) -> None:
-        others = [node for node in self.nodes if node not in side]
-        self.cut(side, others)
-        self.cut(others, side)
+        self._faults.enter_context(partitioned(self.world, side, self.nodes))
 
     def _filter(self, sources: Nodes, targets: Nodes, apply: DatagramFilter) -> None:
         self._faults.enter_context(self.world.network.filter_datagrams(between(sources, targets, apply)))
