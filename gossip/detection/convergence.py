@@ -18,9 +18,11 @@ class ConvergenceCheck:
     Earlier probes do not count, because a stopped process finds stale replies in its socket. If this node is the only
     voter, another member must agree too, because the learners may have become voters and replaced it.
 
-    Hearing from a majority takes long in a large cluster, so it is also enough to have had a quorum for the rejoin
-    delay, in which gossip converges. Voters that are forgotten meanwhile still count towards that quorum, because the
-    other side of a partition may have used their votes.
+    Exactly half of the voters is enough after the rejoin delay, because the other half cannot elect a successor. Voters
+    that are forgotten meanwhile still count as the other half, because a partition may have used their votes.
+
+    A reply with another digest never counts, however long this node has waited: 1. B replaces A. 2. A returns, and its
+    state exchanges fail. 3. If A served, it would lose those writes as soon as it heard of B.
 
     A learner needs the same digest as one voter, so that it knows all members, and replies from a majority, which
     show that they know it. In sync mode it needs the same digest as a majority, so that it knows every in-sync set.
@@ -35,7 +37,7 @@ class ConvergenceCheck:
         self._registry = registry
         self._myself = view.myself
         self._last_probe_before = detector.last_probe
-        self._in_reach_since_ms: float | None = None
+        self._quorum_since_ms: float | None = None
         self._voters_before = len(view.voter_ids())
 
     def deadline_ms(self) -> float:
@@ -44,7 +46,7 @@ class ConvergenceCheck:
         return due_ms if due_ms > self._clock.now_ms else inf
 
     def _due_ms(self) -> float:
-        return inf if self._in_reach_since_ms is None else self._in_reach_since_ms + self._config.rejoin_delay_ms
+        return inf if self._quorum_since_ms is None else self._quorum_since_ms + self._config.rejoin_delay_ms
 
     def is_reached(self) -> bool:
         """Return whether the check has succeeded. Call it after each input. O(voters)."""
@@ -59,10 +61,10 @@ class ConvergenceCheck:
         if agreeing >= self._view.majority() and (agreeing > 1 or self._another_agrees()):
             return True
         forgotten = max(0, self._voters_before - len(self._view.voter_ids()))
-        if in_reach < self._view.blocking_quorum(forgotten + self._unheard_learners()):
-            self._in_reach_since_ms = None
-        elif self._in_reach_since_ms is None:
-            self._in_reach_since_ms = self._clock.now_ms
+        if agreeing < self._view.blocking_quorum(forgotten + self._unheard_learners()):
+            self._quorum_since_ms = None
+        elif self._quorum_since_ms is None:
+            self._quorum_since_ms = self._clock.now_ms
         return self._clock.now_ms >= self._due_ms()
 
     def find_missing(self) -> list[ClusterNode]:
@@ -75,7 +77,7 @@ class ConvergenceCheck:
         if latest.answered_digest == self._view.digest:
             return [node for node in voters if not self._agrees(node)]
         unheard = [node for node in voters if node.answered <= self._last_probe_before]
-        return unheard if self._in_reach_since_ms is None else []
+        return unheard if len(unheard) >= self._view.majority() else []
 
     def _unheard_learners(self) -> int:
         if len(self._view.voter_ids()) == len(self._view.nodes):

@@ -736,3 +736,20 @@ def test_winner_of_a_takeover_restarts_before_the_loser_has_synced(stage: Stage)
     stage.kill(b)
     stage.start(b)
     stage.sleep(1)
+
+
+@trio(
+    {
+        "counting only replies that agree": in_core(
+            "detection.convergence:ConvergenceCheck.is_reached", "if agreeing <", "if in_reach <"
+        )
+    },
+    is_sync=False,
+)
+def test_replaced_primary_is_answered_but_gets_no_updates(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.isolate(a)
+    stage.wait_for(lambda: is_primary(b) or is_primary(c))
+    stage.heal()
+    stage.censor([b, c], [a])
+    stage.sleep(2)

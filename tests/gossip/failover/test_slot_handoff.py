@@ -135,13 +135,15 @@ def test_sole_voter_needs_another_member_to_agree() -> None:
     assert Bench(record(1, slots=THEIRS)).core.start_convergence_check().is_reached(), "there is nobody to ask"
 
 
-def test_quorum_for_the_rejoin_delay_counts_as_convergence() -> None:
-    """Hearing from a majority would take long in a large cluster."""
-    others = [record(number, slots=1 << number, config_epoch=number) for number in range(2, 6)]
+def test_half_of_the_voters_is_enough_after_the_rejoin_delay_only_if_they_agree() -> None:
+    others = [record(number, slots=1 << number, config_epoch=number) for number in range(2, 5)]
     bench = Bench(record(1, slots=1, config_epoch=1), *others)
     agreement = bench.core.start_convergence_check()
-    for node in bench.core.nodes.values():
-        node.answered = bench.core.detector.last_probe + 1
+    for other in others:
+        bench.core.nodes[other.id].answered = bench.core.detector.last_probe + 1
+    assert not agreement.is_reached()
+    assert agreement.deadline_ms() == float("inf")
+    bench.core.nodes[others[0].id].agreed = bench.core.detector.last_probe + 1
     assert not agreement.is_reached()
     assert agreement.deadline_ms() == bench.now_ms + bench.core.config.rejoin_delay_ms
     bench.core.clock.now_ms = agreement.deadline_ms()
