@@ -1,7 +1,7 @@
 """Decide whether a node's RDB file or its AOF has the later data.
 
 Replication offsets cannot show that, because they stand still while a node has neither an AOF nor replicas. So an RDB
-file records how far the AOF had got, and an AOF's base records the name of the RDB file that it belongs with.
+file records the AOF's ID and how far it had got, and an AOF's base records the name of its RDB file.
 A file that cannot be read raises OSError, because a guess could choose the older one.
 """
 
@@ -17,13 +17,14 @@ from typing import Final
 from ..host.system import HOST
 from ..storage.codecs import rdb
 from ..storage.codecs.errors import RdbFormatError
-from .aof.directory import AofFiles
+from .aof.directory import ID_AUX, ID_MARK, AofFiles
 from .rdb.load import verify_checksum
 from .rdb.reader import HEADER_BYTES
 
 RDB_NAME_AUX: Final = b"pyredis-rdb-name"
 _POSITION_AUX: Final = b"pyredis-aof-position"
 _POSITION: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (\d{1,19}) (on|\d+) (.*)", re.DOTALL)
+_ID_ANNOTATION: Final = re.compile(rb"(?:#.*\n)*?%b(\w+)\r" % ID_MARK)
 _HEAD_BYTES: Final = 4 << 20
 _TAIL_BYTES: Final = 4096
 
@@ -38,12 +39,12 @@ class Latest(enum.Enum):
 
 
 def position_aux(files: AofFiles, unwritten_bytes: int | None) -> dict[bytes, bytes]:
-    """Return the AUX field for an RDB file. `unwritten_bytes` is None unless the AOF is on."""
+    """Return the AUX fields for an RDB file. `unwritten_bytes` is None unless the AOF is on."""
     if not files.has_own_data and HOST.exists(files.manifest_path):
         return {_POSITION_AUX: b"unrelated"}
     state = _checksum(files) if unwritten_bytes is None else b"on"
     position = _position(files, unwritten_bytes or 0)
-    return {_POSITION_AUX: b"%d %d %d %b %b" % (*position, state, bytes(files.manifest_path))}
+    return {_POSITION_AUX: b"%d %d %d %b %b" % (*position, state, bytes(files.manifest_path)), ID_AUX: files.id}
 
 
 def are_related(files: AofFiles, rdb_path: PurePath) -> bool:
@@ -74,8 +75,19 @@ def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
         return Latest.AOF
     if recorded == current:
         return Latest.RDB if mark[4] == _checksum(files) else Latest.EITHER
+    if (aof_id := read_aof_id(files)) and aux.get(ID_AUX, aof_id) != aof_id:
+        return Latest.EITHER  # The position is one in another node's AOF.
     # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
     return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
+
+
+def read_aof_id(files: AofFiles) -> bytes:
+    """Return the ID that the first file of an existing AOF records, or b"" if it has none."""
+    path = files.path(files.manifest.files[0])
+    with suppress(FileNotFoundError), HOST.open_reader(path) as file:
+        if annotation := _ID_ANNOTATION.match(file.read(_TAIL_BYTES)):
+            return annotation[1]
+    return _read_aux(path).get(ID_AUX, b"")
 
 
 def may_hide_later_data(files: AofFiles, rdb_path: PurePath) -> bool:

@@ -19,7 +19,7 @@ from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
-from ..persistence.latest import Latest, are_related, find_latest, may_hide_later_data
+from ..persistence.latest import Latest, are_related, find_latest, may_hide_later_data, read_aof_id
 from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
@@ -90,7 +90,7 @@ class Loader:
             files.lock.acquire(files.manifest_path)
         except FileInUseError:
             return Latest.EITHER
-        files.has_own_data = True
+        files.has_own_data, files.id = True, read_aof_id(files) or files.id
         return find_latest(files, rdb_path)
 
     def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
@@ -153,6 +153,7 @@ class Loader:
         log.warning("%s. This node serves nothing until it has a good copy from another.", str(error).rstrip("."))
         self.context.state.is_damaged = True
         self.append_only.files.has_own_data |= isinstance(self.loading, AofLoad)
+        self.append_only.files.renew_id()  # The damage may be a file with another node's ID.
         self._clear()
         self.context.journal.load_aux({})
         self.persistence.reset_changes(0)

@@ -33,8 +33,11 @@ class AofFiles:
         self.has_own_data = False
         """Whether the files exist and are this node's, rather than those of another that shares the directory."""
         self.lock = FileLock("appenddirname")
+        self.renew_id()
+
+    def renew_id(self) -> None:
+        """Choose the ID that each file records, so that another node's file stands out. A load adopts the files' ID."""
         self.id = HOST.random_hex(8).encode()
-        """Each file records this, so that one from another node's AOF stands out. A load adopts that of the files."""
 
     def encode_id(self) -> bytes:
         """Return the annotation with which a file of commands starts."""
