@@ -54,7 +54,7 @@ from .durability import Durability
 from .event_log import EventLog
 from .fence import Fence
 from .heartbeat import BusyHeartbeat, Schedule
-from .loaded_slots import adopt_loaded_slots
+from .loaded_slots import claim_unassigned, list_unowned_slots
 from .nodes_file import NodesFile, NodesFileError
 from .routing import ClusterRouter
 from .secret import ONLY_LOOPBACK, REMEDY, check_tls, is_loopback, read_secrets
@@ -157,6 +157,7 @@ class Bus(LocalReplication):
             raise ListenError(f"Failed listening on port {port} (cluster bus): {error.strerror}") from None
         self._port = port
         self._has_loaded = False
+        self._slots_to_claim: list[int] = []
         self._version_warnings = RateLimit(1, WARNING_INTERVAL_MS)
         self._secret_warnings = RateLimit(1, WARNING_INTERVAL_MS)
         self._peer_warnings = RateLimit(1, WARNING_INTERVAL_MS)
@@ -393,6 +394,9 @@ class Bus(LocalReplication):
         with CORE_SECTION:
             while True:
                 self._has_more_effects = False
+                if self._slots_to_claim and self.core.health.confirmed:
+                    claim_unassigned(self.core, filter(self._keyspace.count_in_slot, self._slots_to_claim))
+                    self._slots_to_claim = []
                 pending = self.core.take_effects()
                 self._update_halt()
                 if _DURABILITY_CHANGED in pending:
@@ -624,6 +628,7 @@ class Bus(LocalReplication):
         self._journal.epoch.clear()
         self._journal.append(0, [b"FLUSHALL"])  # Otherwise a restart would bring the keys back.
         self.replication.persistence.on_flushall()
+        self.replication.persistence.save_if_flushed()
 
     # Server callbacks
 
@@ -706,7 +711,9 @@ class Bus(LocalReplication):
                 self._become_primary()
             else:
                 self.durability.end_epoch()
-            self._migrations.on_slots_lost(adopt_loaded_slots(core, self._keyspace))
+            unowned = list_unowned_slots(core, self._keyspace)
+            self._migrations.on_slots_lost(unowned)
+            self._slots_to_claim = [slot for slot in unowned if core.slot_map.owners[slot] is None]
         self.apply_effects()
 
     @property

@@ -3,37 +3,38 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.slot_set import mask_of
 
 from ..storage.keyspace.keyspace import Keyspace
 
 log = logging.getLogger("pyredis")
 
 
-def adopt_loaded_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:
-    """Claim the unassigned slots for which this primary has loaded keys.
+def list_unowned_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:
+    """Return the slots for which this primary has loaded keys, although it neither owns nor imports them.
 
-    Returns:
-        The slots of other nodes for which keys were loaded, to be purged. Such keys are left over from a migration,
-        and may be stale or incomplete. Slots opened with CLUSTER SETSLOT IMPORTING keep theirs.
+    In another node's slot, such keys are left over from a migration, and may be stale or incomplete.
     """
     if not any(map(len, keyspace.databases)):
         return []
     if core.myself.is_witness:
         log.warning("This node is a witness, so the loaded keys are not accessible.")
         return []
-    free, foreign = 0, []
-    for slot in keyspace.list_used_slots():
-        owner = core.slot_map.owners[slot]
-        if owner is core.myself or slot in core.slot_map.importing:
-            continue
-        if owner is None:
-            log.info("I have keys for unassigned slot %d. Taking responsibility for it.", slot)
-            free |= 1 << slot
-        else:
+    owners, importing = core.slot_map.owners, core.slot_map.importing
+    slots = [slot for slot in keyspace.list_used_slots() if owners[slot] is not core.myself and slot not in importing]
+    for slot in slots:
+        if owners[slot] is not None:
             log.info("I have keys for slot %d, which is assigned to another node. Deleting them once it agrees.", slot)
-            foreign.append(slot)
+    return slots
+
+
+def claim_unassigned(core: ClusterCore, slots: Iterable[int]) -> None:
+    """Claim those of the slots that have no owner. The node must be confirmed: an old nodes.conf may lack an owner."""
+    free = [slot for slot in slots if core.slot_map.owners[slot] is None and core.myself.is_primary]
+    for slot in free:
+        log.info("I have keys for unassigned slot %d. Taking responsibility for it.", slot)
     if free:
-        core.change_self(slots=core.myself.record.slots | free)
-    return foreign
+        core.change_self(slots=core.myself.record.slots | mask_of(free))

@@ -246,6 +246,7 @@ class Persistence:
             on_end(child.error is None)
 
         if self.child is None:
+            self.save_if_flushed()  # Otherwise the child could replace that snapshot with an earlier one.
             self._last_try_ms = self._clock.monotonic_ms
             self._dirty_at_fork, self._slots_at_fork = self._keyspace.dirty, self._find_used_slots()
             self._saved_slots |= self._slots_at_fork
@@ -399,10 +400,20 @@ class Persistence:
     # -- Commands and cron
 
     def on_flushall(self) -> None:
-        """Handle FLUSHALL: cancel any child and, given save points or a leftover AOF, save the empty dataset."""
+        """Handle FLUSHALL: cancel any child and, given save points or a leftover AOF, save before the next reply.
+
+        A snapshot that was taken now would have half of a transaction, and a replication offset from before the flush.
+        """
         self.kill_child()
         # A snapshot from the middle of an AOF's replay would count as later than all of that AOF.
-        if (self._config.save or self.hooks.append_only.is_leftover()) and not self.context.state.is_loading:
+        is_needed = (self._config.save or self.hooks.append_only.is_leftover()) and not self.context.state.is_loading
+        if is_needed and self.save_if_flushed not in self.reactor.commit_barrier:
+            self.reactor.commit_barrier.append(self.save_if_flushed)
+
+    def save_if_flushed(self) -> None:
+        """Take the snapshot that FLUSHALL has requested, if any, unless a transaction or a script is still running."""
+        if self.save_if_flushed in self.reactor.commit_barrier and self.context.journal.held is None:
+            self.reactor.commit_barrier.remove(self.save_if_flushed)
             self.save()
 
     def has_saved_everything(self) -> bool:
@@ -425,6 +436,9 @@ class Persistence:
         if self.child is not None:
             log.warning("There is a child saving an .rdb. Killing it!")
             self.close()
+        self.save_if_flushed()
+        with contextlib.suppress(ValueError):  # The script that has flushed is about to be aborted halfway.
+            self.reactor.commit_barrier.remove(self.save_if_flushed)
         if not self.saves_on_shutdown(save):
             return True
         log.info("Saving the final RDB snapshot before exiting.")
