@@ -149,8 +149,12 @@ class Failover:
             return node.is_fresh or node.is_refusing or is_silent
 
         def can_decide() -> object:
-            if not old.report.is_recovering or not old.is_fresh:
-                return is_state_known(old)
+            if not old.is_fresh:
+                # 1. An operator asks for a lossless switch. 2. The primary's replies to this Sentinel are held up.
+                # 3. It still acknowledges writes, which a promotion without a handover would lose.
+                return is_state_known(old) and (self.is_forced or not self.is_manual or self._election.is_odown)
+            if not old.report.is_recovering:
+                return True
             winner = choose_replacement(group, self._context.now_ms, is_forced=self.is_forced and old.report.is_behind)
             if winner is old and not old.report.is_behind:
                 group.grant_epoch()

@@ -24,14 +24,14 @@ UNDECIDED_SHARE_MAX = 0.001
 """The share of the keys' histories on which the linearizability checker may give up."""
 
 
-def _parse_numbers(text: str) -> list[int]:
+def parse_numbers(text: str) -> list[int]:
     bounds = [[*map(int, part.split("-"))] for part in text.split(",") if part]
     return [number for each in bounds for number in range(each[0], each[-1] + 1)]
 
 
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(PROGRAM, description=__doc__)
-    parser.add_argument("seeds", type=_parse_numbers, help="for example 7, 0-99 or 3,8")
+    parser.add_argument("seeds", type=parse_numbers, help="for example 7, 0-99 or 3,8")
     parser.add_argument("--jobs", type=int, default=1, help="how many seeds run at a time")
     parser.add_argument("--fault", action="append", default=[], choices=FAULTS, help="make it frequent; repeatable")
     parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="insert this deliberate bug from bugs.py")
@@ -42,7 +42,7 @@ def _parse_arguments() -> argparse.Namespace:
         help="succeed once a seed fails only with this deliberate bug, or shows this fault from known_faults.py",
     )
     parser.add_argument("--strict", action="store_true", help="also fail for a fault from known_faults.py")
-    parser.add_argument("--only", type=_parse_numbers, help="inject only the faults with these numbers")
+    parser.add_argument("--only", type=parse_numbers, help="inject only the faults with these numbers")
     parser.add_argument("--timeline", action="store_true", help="print each whole timeline, and reduce nothing")
     parser.add_argument("--keep-going", action="store_true", help="run all seeds, and reduce no failure")
     return parser.parse_args()

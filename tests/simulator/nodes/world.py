@@ -208,7 +208,7 @@ class World:
         self.scheduler = Scheduler()
         self.timeline = Timeline(self.scheduler)
         self.network = Network(self.scheduler, self.create_rng("network"))
-        if settings.slow_round_trip_s:  # A tiny window would take hundreds of round trips for one reply.
+        if settings.is_slow:  # A window below any kernel's would take dozens of round trips or fsyncs for one reply.
             self.network.buffer_bytes = max(self.network.buffer_bytes, 1 << 16)
         self.recovery_timeout_s = max(RECOVERY_TIMEOUT_S, RECOVERY_NODE_TIMEOUTS * settings.timeout_ms / 1000)
         self.on_exit: list[Callable[[Node, int], None]] = []

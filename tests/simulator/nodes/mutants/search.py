@@ -9,6 +9,7 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
+from ..cli import parse_numbers
 from ..edits import Patch
 from ..isolation import prepare, run_one
 from ..known_faults import recognize
@@ -32,8 +33,7 @@ def _parse_mutants(text: str) -> dict[str, Mutant]:
             return {text: find_mutant(text)}
         except (LookupError, ImportError) as error:
             raise argparse.ArgumentTypeError(str(error)) from None
-    first, _, last = text.partition("-")
-    mutants = {number: choose_mutant(number) for number in range(int(first), int(last or first) + 1)}
+    mutants = {number: choose_mutant(number) for number in parse_numbers(text)}
     return {f"#{number} {mutant.name}": mutant for number, mutant in mutants.items()}
 
 
@@ -41,7 +41,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(PROGRAM, description=__doc__)
     parser.add_argument("mutants", nargs="+", type=_parse_mutants, help="7, 0-99, or a name from the output")
     parser.add_argument("--seeds", type=int, default=60, help="the most seeds for one mutant")
-    parser.add_argument("--pool", type=int, help="choose them among this many, to reach rare code (default: --seeds)")
+    parser.add_argument("--pool", type=parse_numbers, default="0-59", help="the seeds to choose them from")
     parser.add_argument("--jobs", type=int, default=1, help="how many runs at a time")
     parser.add_argument("--list", action="store_true", help="print the mutants, and run nothing")
     parser.add_argument("--timeline", type=int, metavar="SEED", help="print the timeline of this seed with each mutant")
@@ -75,7 +75,7 @@ def _select_seeds(mutant: Mutant, baselines: list[Baseline], count: int) -> list
 
 
 def _measure(mutants: dict[str, Mutant], options: argparse.Namespace) -> None:
-    baselines = load_baselines(range(options.pool or options.seeds), options.jobs)
+    baselines = load_baselines(options.pool, options.jobs)
     if failed := [str(each.seed) for each in baselines if each.violation]:
         print(f"These seeds fail without a mutant, and are not used: {', '.join(failed)}", flush=True)
     seeds = [_select_seeds(mutant, baselines, options.seeds) for mutant in mutants.values()]

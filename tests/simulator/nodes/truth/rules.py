@@ -64,7 +64,7 @@ class Claim(NamedTuple):
 
 
 class _Selection(NamedTuple):
-    """The copies that answered a Sentinel before it selected one."""
+    """The copies that answered a Sentinel before it selected one, and the `leaders` that have to hand over."""
 
     reports: list[Report]
     leaders: list[Copy]
@@ -207,7 +207,9 @@ class SentinelRules(Rules):
             case ["+selected-slave", *_] if failover and failover.selected:
                 answering = [self._copies[self._find_node(each)] for each in group.nodes if each.is_fresh]
                 reports = [each for each in self._asked[sentinel] if each.copy in answering and each.copy.is_loaded]
-                leaders = [each.copy for each in reports if each.copy.term is not None]
+                is_planned = failover.is_manual and not (failover.is_forced or sentinel.monitor.election.is_odown)
+                asked = self._asked[sentinel] if is_planned else reports
+                leaders = [each.copy for each in asked if each.copy.term is not None and each.copy.is_loaded]
                 selected = self._copies[self._find_node(failover.selected)]
                 self._selections[selected] = _Selection(reports, leaders, failover.is_forced)
 
@@ -232,10 +234,10 @@ class SentinelRules(Rules):
         if (selection := self._selections.pop(winner, None)) is None:
             yield from self._list_restart_claims(shard, winner)
             return
+        if old in selection.leaders:
+            yield Claim(old, [shard.history.head], HANDOVER)
         for report in selection.reports:
-            if report.copy is old and old in selection.leaders:
-                yield Claim(old, [shard.history.head], HANDOVER)
-            elif report.can_lead:
+            if report.can_lead:
                 yield Claim(report.copy, report.candidates, LATEST)
         if not selection.is_forced and not _is_intact(winner, version, shard, selection.reports):
             yield Claim.for_all_of(self._copies[old.node], IN_SYNC)
