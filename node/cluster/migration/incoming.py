@@ -18,6 +18,7 @@ from ...execution.client import CLIENT_BLOCKED, CLIENT_MIGRATION, Client
 from ...execution.connection import Connection
 from ...host.logging import user_data
 from ...persistence.checkpoints import NOT_SAVED, Checkpoint
+from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import CommandError
 from ...protocol.parser import RequestParser
 from ...protocol.reply import NO_REPLY, bulk
@@ -203,7 +204,7 @@ class IncomingMigration:
     def _may_run(self, args: list[bytes], *, is_last: bool) -> bool:
         """Return whether `args` is a control command or a write to the imported slots only."""
         name, databases = args[0].upper(), self._context.keyspace.databases
-        if name == b"SELECT" and len(args) == 2 and args[1].isdigit() and int(args[1]) < len(databases):
+        if name == b"SELECT" and len(args) == 2 and integer_or_none(args[1]) in range(len(databases)):
             self._database = databases[int(args[1])]
         command = self._context.table.find_for_replay(args)
         if command is None:

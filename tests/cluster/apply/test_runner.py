@@ -16,7 +16,7 @@ from pyredis_cluster.apply.steps import MoveSlots
 from pyredis_cluster.errors import NodeUnreachable, OperatorError
 
 from tests.simulator.nodes.faults.planner import start_runner, watching, wipe
-from tests.simulator.nodes.script import partitioned, settle, wait_for
+from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
@@ -63,7 +63,7 @@ def test_unsafe_repair_is_refused(world: World, wiped: list[int], stopped: list[
 
 @in_cluster
 def test_nodes_that_only_the_tool_reaches_are_no_majority(world: World) -> None:
-    with partitioned(world, world.nodes[:3]):
+    with world.partition(world.nodes[:3]):
         assert_refused(world, "no majority")
 
 

@@ -12,7 +12,7 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.node.cluster.catalog import model, service
 
-from tests.simulator.nodes.script import partitioned, settle, wait_for
+from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
@@ -73,7 +73,7 @@ def test_password_rotates_while_a_node_is_down(world: World, change: tuple[str, 
 @cluster
 def test_login_with_a_replaced_password_ends_when_its_node_returns(world: World) -> None:
     first, *_, away = world.data_nodes
-    with partitioned(world, [away]):
+    with world.partition([away]):
         first.call("CATALOG", "SET", "requirepass", "new", timeout_ms=5000)
         (session := log_in(world, away, "default", "old")).call("PING")
     with pytest.raises(OperatorError):
@@ -216,7 +216,7 @@ def test_indexes_survive_an_old_snapshot_of_the_first_shard(world: World) -> Non
     first, second, _ = world.data_nodes
     first.call("FT.CREATE", "dropped", *INDEX[2:])
     first.call("SAVE")
-    with partitioned(world, [first]):
+    with world.partition([first]):
         second.call(*INDEX, timeout_ms=5000)
         second.call("FT.DROPINDEX", "dropped")
         kill(first)

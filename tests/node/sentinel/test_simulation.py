@@ -29,7 +29,7 @@ from tests.node.sentinel.group import (
     simulated_group,
 )
 from tests.simulator.nodes.machine.disk import Directory
-from tests.simulator.nodes.script import partitioned, wait_for
+from tests.simulator.nodes.script import wait_for
 from tests.simulator.nodes.world import CONFIG_FILE, Node, World
 
 exhaustive = pytest.mark.exhaustive
@@ -125,6 +125,17 @@ def test_manual_failover_leaves_a_primary_whichever_command_is_denied(
     assert group.count("+promoted-slave") == (command == "config")
 
 
+@exhaustive
+@simulated_group(replicas=1)
+def test_manual_failover_loses_no_write_if_only_its_sentinel_stops_hearing_the_primary(world: World) -> None:
+    group = Group(world)
+    (primary, replica), sentinel = group.servers, group.sentinels[0]
+    with world.partition([primary], [sentinel, replica]):
+        request_failover(sentinel)
+        group.sleep(4 * DOWN_AFTER_S + 4)
+    assert not group.find_lost_writes()
+
+
 @with_seeds(0, 6, 60)
 @simulated_group(replicas=1)
 def test_manual_failover_loses_no_write_whenever_the_primary_falters(world: World, seed: int) -> None:
@@ -192,7 +203,7 @@ def test_replicated_writes_survive_an_empty_restart_of_the_primary_at_any_time(w
 def test_failover_waits_for_the_stalled_replica_that_is_ahead(world: World) -> None:
     group = Group(world)
     primary, replica = group.servers
-    with partitioned(world, [primary], group.sentinels):
+    with world.partition([primary], group.sentinels):
         group.restart(primary)
         assert world.timeline.wait_for_line("restarted with less data", 10)
         replica.process.freeze()
@@ -246,7 +257,7 @@ def test_promotion_that_is_undone_has_taken_no_write(world: World, stall_s: floa
     with suppress(NodeUnreachable):
         primary.call("SHUTDOWN", timeout_ms=20_000)
     group.sleep(0.5)
-    with partitioned(world, [primary], [leader, replica]):
+    with world.partition([primary], [leader, replica]):
         assert world.timeline.wait_for_line("MASTER MODE enabled", 10)
         group.sleep(0.3)
         leader.process.freeze()

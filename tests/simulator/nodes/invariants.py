@@ -1,4 +1,4 @@
-"""The safety rules of elections, checked on every message, because a second leader need not cause a wrong reply."""
+"""Safety rules that are checked at every step, because their breach need not cause a wrong reply."""
 
 from __future__ import annotations
 
@@ -6,10 +6,15 @@ import re
 from collections.abc import Callable
 
 from pyredis_cluster.gossip.core import ClusterCore
-from pyredis_cluster.gossip.model.messages import Kind, decode
+from pyredis_cluster.gossip.model.messages import Kind, Message, decode
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
+from pyredis_cluster.node.cluster.migration.job import JobState
+from pyredis_cluster.node.cluster.migration.migrations import Migrations
+from pyredis_cluster.node.cluster.migration.outgoing import OutgoingMigration
+from pyredis_cluster.node.persistence.snapshots import Persistence
 from pyredis_cluster.node.replication.leadership import LeaderState
+from pyredis_cluster.node.storage.journal.epoch import DataEpoch
 
 from .datagrams import read_kind
 from .edits import intercept
@@ -117,6 +122,46 @@ def _read_variables(text: str) -> dict[str, set[str]]:
     """Parse the last line of nodes.conf without the product's parser."""
     _, *words = text.splitlines()[-1].split()
     return {name: {*value.split(",")} for name, value in zip(words[::2], words[1::2], strict=True)}
+
+
+class NodeAudit:
+    """Rules within one node, whose breach does harm only if a rare second fault follows."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._received: set[tuple[object, ...]] = set()
+        intercept(ClusterCore, "receive", self._check_datagram)
+        intercept(DataEpoch, "start", self._check_epoch)
+        intercept(Migrations, "_on_outgoing_end", self._check_job)
+        intercept(Persistence, "snapshot", self._check_snapshot)
+
+    def _fail(self, kind: str, text: str) -> None:
+        self._world.timeline.fail(kind, f"{current_process(self._world.scheduler).machine.name} {text}")
+
+    def _check_datagram(self, receive: Callable[..., None], core: ClusterCore, message: Message, *args: object) -> None:
+        sender = core.nodes.get(message.sender)
+        is_trusted = sender and sender.boot == message.boot and message.kind not in (Kind.MEET, Kind.MEET_PONG)
+        receive(core, message, *args)
+        if is_trusted:
+            if (identity := (sender, message.boot, message.kind, message.sequence)) in self._received:
+                self._fail("replayed", f"has accepted a {Kind(message.kind).name} for the second time")
+            self._received.add(identity)
+
+    def _check_epoch(self, start: Callable[..., None], epoch: DataEpoch, *args: object) -> None:
+        shard_id, numbers = epoch.shard_id, epoch.numbers
+        start(epoch, *args)
+        if epoch.shard_id == shard_id and epoch.numbers < numbers:
+            self._fail("lower-epoch", f"has gone from the epoch {numbers} to {epoch.numbers}")
+
+    def _check_job(self, on_end: Callable[..., None], migrations: Migrations, outgoing: OutgoingMigration) -> None:
+        if outgoing.job.state is JobState.CLEANUP and migrations.cluster.owns_all(outgoing.job.slots):
+            self._fail("false-success", "has completed a migration, but still owns its slots")
+        on_end(migrations, outgoing)
+
+    def _check_snapshot(self, take: Callable[..., object], persistence: Persistence, *args: object) -> object:
+        if persistence.context.state.is_loading or persistence.context.journal.held:
+            self._fail("partial-snapshot", "takes a snapshot in the middle of a load or a transaction")
+        return take(persistence, *args)
 
 
 class RestartAudit:

@@ -94,6 +94,9 @@ class Load:
             self.workloads, self._workers, self._sessions = [], [], []
         self.swarm = Swarm(world, self.tags, gateways, wipes_databases=self.wipes_databases)
 
+    def tag_of(self, slot: int) -> str:
+        return self.tags[self.slots.index(slot)]
+
     def _list_gateways(self) -> list[Address]:
         return [Address(node.machine.ip, GATEWAY_PORT) for node in self._world.relays or self._world.data_nodes]
 

@@ -19,7 +19,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 from . import checks
 from .bugs import BUGS
 from .faults import FAULTS, Injection
-from .invariants import ElectionAudit, RestartAudit, SentinelAudit
+from .invariants import ElectionAudit, NodeAudit, RestartAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, INDEX, Load
 from .machine.disk import Directory
 from .machine.event_loop import seed_trio
@@ -86,6 +86,7 @@ class Run:
         if plan.bug:
             BUGS[plan.bug].edit.apply()
         self._world = world = create_world(plan.seed, plan.settings)
+        NodeAudit(world)
         self._reach = Reach(world)
         self._load = Load(world)
         count_only(self._load.slots)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from itertools import product
+from collections.abc import Callable, Mapping
 
 from . import checks
 from .run import create_world
@@ -73,12 +71,3 @@ def run_inside(world: World, node: Node, action: Callable[[], object]) -> object
     node.data.cron.append(lambda: None if results else results.append(action()))
     wait_for(world, lambda: results)
     return results[0]
-
-
-@contextmanager
-def partitioned(world: World, side: Iterable[Node], others: Iterable[Node] | None = None) -> Iterator[None]:
-    """Cut some nodes off from others, by default from all. The script still reaches both sides."""
-    near = [node.machine for node in side]
-    far = [node.machine for node in others or world.nodes if node.machine not in near]
-    with world.network.cut([*product(near, far), *product(far, near)]):
-        yield

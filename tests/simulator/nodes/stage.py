@@ -21,7 +21,7 @@ from .datagrams import between, drop_kinds, reject_kinds
 from .machine import network
 from .machine.disk import Directory
 from .machine.network import Address, DatagramFilter, DatagramSocket, StreamSocket
-from .script import partitioned, settle, wait_for
+from .script import settle, wait_for
 from .settings import CLUSTER_SECRET
 from .timeline import Violation
 from .truth import Truth
@@ -147,7 +147,7 @@ class Stage:
         self._faults.enter_context(self.world.network.cut(paths))
 
     def isolate(self, *side: Node) -> None:
-        self._faults.enter_context(partitioned(self.world, side, self.nodes))
+        self._faults.enter_context(self.world.partition(side, self.nodes))
 
     def _filter(self, sources: Nodes, targets: Nodes, apply: DatagramFilter) -> None:
         self._faults.enter_context(self.world.network.filter_datagrams(between(sources, targets, apply)))
@@ -170,15 +170,11 @@ class Stage:
             return encode(replace(message, rumors=rumors), keyring)
 
         self._filter(sources, targets, strip)
-        pairs = [*product(sources, targets), *product(targets, sources)]
-        self._faults.enter_context(
-            self.world.network.block_ports([(near.machine, far.bus_endpoint) for near, far in pairs])
-        )
+        self._faults.enter_context(self.world.stall_exchanges(sources, targets))
 
     def hold_stream(self, replica: Node) -> None:
         """Hold up a node's replication link, and any new one, until `unstall`."""
-        paths = [(replica.machine, each.client_endpoint) for each in self.nodes]
-        self._stalls.setdefault(replica, ExitStack()).enter_context(self.world.network.block_ports(paths))
+        self._stalls.setdefault(replica, ExitStack()).enter_context(self.world.stall_streams([replica], self.nodes))
 
     def stall(self, *replicas: Node) -> None:
         """Close the replication links of these nodes, and keep them down."""

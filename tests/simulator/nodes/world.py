@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
-from itertools import count
+from itertools import count, product
 from math import inf
 from random import Random
 from typing import Any
@@ -263,6 +263,25 @@ class World:
         """Show whether ballots have been failing, which most of them do not log."""
         if (used := self._find_current_epoch() - epoch) > 0:
             self.timeline.note("", f"[{used} epochs were used up meanwhile]")
+
+    # The network
+
+    def partition(self, side: Iterable[Node], others: Iterable[Node] | None = None) -> AbstractContextManager[None]:
+        """Cut some nodes off from others, by default from all. The operator still reaches both sides."""
+        near = [node.machine for node in side]
+        far = [node.machine for node in others or self.nodes if node.machine not in near]
+        return self.network.cut([*product(near, far), *product(far, near)])
+
+    def stall_streams(self, sources: Iterable[Node], targets: Iterable[Node]) -> AbstractContextManager[None]:
+        """Hold up the replication links and migrations that some nodes open to others."""
+        return self.network.block_ports(
+            [(near.machine, far.client_endpoint) for near, far in product(sources, targets)]
+        )
+
+    def stall_exchanges(self, side: Sequence[Node], others: Sequence[Node]) -> AbstractContextManager[None]:
+        """Hold up the bus's TCP connections between two groups of nodes."""
+        pairs = [*product(side, others), *product(others, side)]
+        return self.network.block_ports([(near.machine, far.bus_endpoint) for near, far in pairs])
 
     # Deployment
 

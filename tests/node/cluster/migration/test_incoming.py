@@ -10,7 +10,7 @@ from pyredis_cluster.node.cluster.migration.incoming import CLAIM_TIMEOUT_MS, RE
 from pyredis_cluster.node.execution.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.protocol.errors import CommandError
 
-from tests.simulator.nodes.script import partitioned, run_inside, wait_for
+from tests.simulator.nodes.script import run_inside, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.batches import batch_of
 from tests.support.node import Recorder
@@ -61,7 +61,7 @@ def test_keys_are_hidden_and_do_not_expire_until_the_slots_are_claimed(world: Wo
 @on_cluster()
 def test_write_pause_times_out_for_a_silent_source(world: World) -> None:
     target, _ = world.nodes
-    with partitioned(world, [target]):
+    with world.partition([target]):
         begin_import(world, target).finish()
         writer = Caller(world, target)
         assert writer.send("SET {b}k 1") == []
@@ -301,7 +301,7 @@ def test_a_promoted_replica_removes_foreign_keys_once_the_others_agree(world: Wo
     target, _, replica, _ = world.nodes
     target.call("SET", "{b}k", 1)
     wire = begin_import(world, target, "SET {a}k 1")
-    with partitioned(world, [replica]):
+    with world.partition([replica]):
         replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
         world.scheduler.sleep(CRON_S)
         assert (count_keys(replica), replica.call("DBSIZE")) == (1, 1)

@@ -10,7 +10,7 @@ from pyredis_cluster.node.cluster.migration.job import JobState
 from pyredis_cluster.node.execution.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 
-from tests.simulator.nodes.script import partitioned, run_inside, wait_for
+from tests.simulator.nodes.script import run_inside, wait_for
 from tests.simulator.nodes.world import World
 from tests.support.node import Recorder
 
@@ -42,7 +42,7 @@ def test_messages_of_a_migration(world: World) -> None:
     assert not source.data.migrations.is_handing_off
     proxy.forward(batch)
     finish = proxy.forward_until()
-    with partitioned(world, [source]):
+    with world.partition([source]):
         source.call("CLUSTER", "CANCELSLOTMIGRATIONS")  # It is too late for that.
         [claim] = proxy.to_target.send(finish)
         assert target.core.myself.config_epoch == int(finish[-1])
@@ -105,7 +105,7 @@ def test_claim_may_arrive_over_the_bus_first(world: World, reply: str) -> None:
     source.call("SET", "{a}k", 1)
     proxy = Proxy(world)
     finish = proxy.forward_until()
-    with partitioned(world, [source]):
+    with world.partition([source]):
         proxy.to_target.send(finish)
         if reply == "lost":
             proxy.close()
@@ -148,7 +148,7 @@ def test_writes_stay_paused_until_the_slots_are_taken_back(world: World, reply: 
     _, source = world.nodes
     proxy = Proxy(world)
     offered = int(proxy.forward_until()[-1])
-    with partitioned(world, [source]):
+    with world.partition([source]):
         if reply == "disconnect":
             proxy.close()
         elif reply == "none":
@@ -176,7 +176,7 @@ def test_taking_slots_back_fails_the_other_handoffs(world: World) -> None:
 def test_job_times_out_without_an_epoch(world: World) -> None:
     outgoing.VOTES_TIMEOUT_MS = 500
     proxy = Proxy(world)
-    with partitioned(world, world.nodes[:1]):
+    with world.partition(world.nodes[:1]):
         assert_no_handoff(world, proxy)
         world.scheduler.sleep(CRON_S)
     assert "no majority" in proxy.job.message
@@ -186,7 +186,7 @@ def test_job_times_out_without_an_epoch(world: World) -> None:
 def test_unreleased_slots_are_not_handed_off(world: World) -> None:
     _, source = world.nodes
     proxy = Proxy(world)
-    with partitioned(world, [source]):
+    with world.partition([source]):
         begin_import(world, source, slot=TARGET_SLOT).finish()
         wait_for(world, lambda: not is_paused(source))
         assert_no_handoff(world, proxy)
@@ -229,7 +229,7 @@ def test_handoff_waits_for_an_open_transaction(world: World) -> None:
 def test_job_that_fails_before_the_handoff_needs_no_votes(world: World, reason: str) -> None:
     _, source = world.nodes
     proxy = Proxy(world)
-    with partitioned(world, [source]):
+    with world.partition([source]):
         assert_no_handoff(world, proxy)
         if "flushed" in reason:
             source.call("SET", "{a}k", 1)
@@ -334,7 +334,7 @@ def test_handoff_waits_until_the_sources_own_epoch_is_confirmed(world: World) ->
     proxy = Proxy(world)
     proxy.forward()
     wait_for(world, lambda: is_paused(source))
-    with partitioned(world, [source]):
+    with world.partition([source]):
         run_inside(world, source, bump_epoch)  # The command would be paused.
         proxy.forward()
         assert (proxy.read(), proxy.job.state) == ([], JobState.PAUSED)

@@ -12,7 +12,7 @@ from pyredis_cluster.node.cluster.migration import migrations
 from pyredis_cluster.node.cluster.migration.requests import RETRY_STEP_MS
 from pyredis_cluster.testing import LocalCluster
 
-from tests.simulator.nodes.script import partitioned, wait_for
+from tests.simulator.nodes.script import wait_for
 from tests.simulator.nodes.world import World
 from tests.support.processes import wait_until
 
@@ -79,7 +79,7 @@ def test_claim_counts_only_once_the_source_has_released_the_slots(world: World, 
     task = Task(world)
     assert task.deliver() == b"OK"
     assert task.status("state") == ["accumulate-buffer"]
-    with partitioned(world, [task.target]):
+    with world.partition([task.target]):
         task.send(f"FINISH {task.name} 100")
         assert (task.ask("CANCEL ALL"), task.status("state")) == (0, ["takeover"])
         if state == "failed":

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import product
 
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.node.cluster.migration.job import JobState
+from pyredis_cluster.resharding.migrate_keys import migrate, open_slot
 
 from ..datagrams import between, drop_kinds, drop_rumors, read_kind, reject_kinds
-from ..machine.network import Address
+from ..machine.network import Address, DatagramSocket
 from ..machine.scheduler import Waitable
 from ..settings import Settings
 from ..world import Node, World
 from .failovers import take_down
 from .injection import FAULTS, Injection, Steps, fault
 from .machines import reset_streams
-from .operations import plan_move
+from .operations import find_primaries, plan_move
 
 _ROUTINE_KINDS = {Kind.PING, Kind.PONG, Kind.GOSSIP, Kind.LEASE_REQUEST, Kind.LEASE_GRANT, Kind.BUSY}
 _DROPPED_KINDS = (
@@ -48,8 +49,7 @@ def _lose_updates(run: Injection, node: Node, stack: ExitStack) -> None:
     sources, targets = run.rng.sample([side, [each for each in others if each not in side]], 2)
     run.hit(*targets, detail=f"get no updates from {sources}")
     stack.enter_context(network.filter_datagrams(between(sources, targets, drop_rumors)))
-    pairs = [*product(sources, targets), *product(targets, sources)]
-    stack.enter_context(network.block_ports([(near.machine, far.bus_endpoint) for near, far in pairs]))
+    stack.enter_context(run.world.stall_exchanges(sources, targets))
 
 
 def _reject_datagrams(run: Injection, node: Node, stack: ExitStack) -> None:
@@ -63,8 +63,8 @@ def _reject_datagrams(run: Injection, node: Node, stack: ExitStack) -> None:
 def _stall_streams(run: Injection, node: Node, stack: ExitStack) -> None:
     """Hold up the replication links and migrations of a node, but not its bus."""
     run.hit(node, detail="has its links stalled")
-    pairs = [pair for other in run.world.data_nodes for pair in [(node, other), (other, node)]]
-    stack.enter_context(run.world.network.block_ports([(near.machine, far.client_endpoint) for near, far in pairs]))
+    stack.enter_context(run.world.stall_streams([node], run.world.data_nodes))
+    stack.enter_context(run.world.stall_streams(run.world.data_nodes, [node]))
 
 
 _DISTURBANCES = (_lose_kinds, _lose_updates, _reject_datagrams, _stall_streams)
@@ -74,6 +74,39 @@ _DISTURBANCES = (_lose_kinds, _lose_updates, _reject_datagrams, _stall_streams)
 def disturb_bus(run: Injection) -> Steps:
     with ExitStack() as stack:
         run.rng.choice(_DISTURBANCES)(run, run.choose(run.world.data_nodes), stack)
+        yield
+
+
+@fault(1.5, applies=_is_cluster)
+def replay_datagrams(run: Injection) -> Steps:
+    """Record the bus, and deliver some of its datagrams again later, even if their senders have restarted."""
+    recorded: list[tuple[DatagramSocket, Address, bytes]] = []
+
+    def record(sock: DatagramSocket, to: Address, data: bytes) -> bytes:
+        if read_kind(data) not in _ROUTINE_KINDS or run.rng.random() < 0.2:
+            recorded.append((sock, to, data))
+        return data
+
+    run.hit()
+    with run.world.network.filter_datagrams(record):
+        yield
+    for sock, to, data in recorded:
+        sock.deliver(data, to)
+
+
+@fault(2, applies=lambda settings: settings.is_cluster and settings.replicas)
+def uninformed_return(run: Injection) -> Steps:
+    """Let a primary return after its replacement. The others answer it, but for a while it gets no updates."""
+    world, primary = run.world, run.choose(run.world.list_primaries())
+    with (
+        world.network.filter_datagrams(between(world.data_nodes, [primary], drop_rumors)),
+        world.stall_exchanges([primary], world.data_nodes),
+    ):
+        with ExitStack() as stack:
+            take_down(run, primary, stack)
+            world.timeline.wait_for_line("election won", 3 * world.settings.timeout_ms / 1000)
+        run.sleep_up_to(1.5)
+        run.load.burst()
         yield
 
 
@@ -145,6 +178,27 @@ def interrupted_migration(run: Injection) -> Steps:
         run.load.burst()
         yield
     thread.join()
+
+
+@fault(2, applies=lambda settings: settings.shards > 1 and not settings.is_sync)
+def interrupted_key_migration(run: Injection) -> Steps:
+    """Lose or replace either side of a slot that MIGRATE has moved in part. `fix` then has to finish the move."""
+    source, target, slot = plan_move(run)
+    with read_topology([source.address], run.world.access) as topology:
+        sides = find_primaries(topology, source, target)
+        open_slot(slot, *sides)
+        if keys := source.call("CLUSTER", "GETKEYSINSLOT", slot, run.rng.randint(1, 5)):
+            migrate(slot, keys, 0, *sides, replace=False)
+    run.load.swarm.hammer(slot)
+    run.sleep_up_to(0.05)
+    victim = run.choose([source, target])
+    replicas = [each for primary, *others in run.world.list_shards() if primary is victim for each in others]
+    with ExitStack() as stack:
+        if replicas and run.rng.random() < 0.5:
+            run.hit_one(replicas, "fails over").call("CLUSTER", "FAILOVER")
+        else:
+            take_down(run, victim, stack)
+        yield
 
 
 def _start_migration(source: Node, target_id: str, slot: int) -> None:

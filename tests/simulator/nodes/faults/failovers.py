@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import ExitStack
 
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import OperatorError
@@ -15,11 +15,6 @@ from .injection import FAULTS, Injection, Steps, fault
 
 def _has_failovers(settings: Settings) -> bool:
     return settings.topology != "standalone" and settings.replicas > 0
-
-
-def _cut_off(world: World, node: Node, others: list[Node]) -> AbstractContextManager[None]:
-    paths = [path for other in others for path in [(node.machine, other.machine), (other.machine, node.machine)]]
-    return world.network.cut(paths)
 
 
 def take_down(run: Injection, node: Node, stack: ExitStack) -> None:
@@ -35,7 +30,7 @@ def take_down(run: Injection, node: Node, stack: ExitStack) -> None:
         node.process.freeze()
         stack.callback(node.process.thaw)
     else:
-        stack.enter_context(_cut_off(run.world, node, [each for each in run.world.nodes if each is not node]))
+        stack.enter_context(run.world.partition([node]))
 
 
 @fault(4, applies=_has_failovers)
@@ -45,7 +40,7 @@ def failover_with_lag(run: Injection) -> Steps:
     lagging = run.hit_one(world.list_replicas())
     [primary] = [shard[0] for shard in world.list_shards() if lagging in shard][:1] or [run.choose(world.data_nodes)]
     with ExitStack() as stack:
-        stack.enter_context(_cut_off(world, lagging, [primary]))
+        stack.enter_context(world.partition([lagging], [primary]))
         run.load.burst()
         run.sleep_up_to(0.2)
         take_down(run, run.choose([primary]), stack)

@@ -17,7 +17,7 @@ from ..machine.network import StreamSocket
 from ..machine.process import CALL_COST_NS, MEMORY_BYTES, Machine
 from ..settings import Settings
 from ..world import DATA_DIRECTORY, Node
-from .injection import Injection, Steps, fault
+from .injection import FAULTS, Injection, Steps, fault
 
 _VOTE_FILES = ("nodes.conf", "nodes.conf.catalog")
 
@@ -104,6 +104,22 @@ def slow_cpu(run: Injection) -> Steps:
 def kill_child(run: Injection) -> None:
     node = run.hit_one([each for each in run.world.data_nodes if each.process.children])
     run.rng.choice([*node.process.children.values()]).terminate(signal.SIGKILL)
+
+
+@fault(2, applies=lambda settings: _has_files(settings) or settings.replicas)
+def interrupted_child(run: Injection) -> Steps:
+    """Cause a save, a rewrite or a full sync, and hit the first or the second child that this starts."""
+    world, node = run.world, run.hit_one([each for each in run.world.data_nodes if each.is_ready])
+    commands = [["BGREWRITEAOF" if world.settings.has_aof else "BGSAVE"]] * _has_files(world.settings)
+    if node.data.state.is_replica and run.rng.random() < 0.6:
+        commands = [["DEBUG", "CHANGE-REPL-ID"], ["CLIENT", "KILL", "TYPE", "master"]]
+    with node.connect() as connection:
+        connection.begin(commands)
+        for _ in range(run.rng.randint(1, len(commands) or 1)):
+            world.timeline.wait_for_line("started by pid", world.settings.timeout_ms / 1000)
+    name = run.rng.choice(["kill-child", "kill-child", "full-disk", "failing-disk", "restart", "reset-connections"])
+    run.label += f": {name}"
+    yield from FAULTS[name].inject(run) or [None]
 
 
 @fault()

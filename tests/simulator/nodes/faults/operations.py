@@ -9,7 +9,7 @@ from functools import partial
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.membership import add_node, forget_node
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
-from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.admin.topology import Member, Topology, read_topology
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import NodeUnreachable, OperatorError
 from pyredis_cluster.gossip.model.slot_set import slots_of
@@ -146,6 +146,8 @@ def rejoin(run: Injection) -> Steps:
     for _ in range(run.rng.choice([0, 5])):  # As a cluster of its own, it overtakes the catalog's version.
         node.call("CATALOG", "CREATE")
         node.call("CATALOG", "SET", SETTINGS[0], 1_000_000)
+    if run.rng.random() < 0.5:
+        node.call("CLUSTER", "RESET", "HARD")
     yield
     with read_topology([primary.address], world.access) as topology, AdminConnection(node.address, world.access) as new:
         add_node(topology, new, topology.members[primary.core.myself.id])
@@ -218,12 +220,16 @@ def migrate_keys(run: Injection) -> None:
     move_keys(run, *plan_move(run))
 
 
+def find_primaries(topology: Topology, source: Node, target: Node) -> tuple[Member, Member]:
+    members = {member.address: member for member in topology.primaries}
+    if not {source.address, target.address} <= members.keys():
+        raise OperatorError("a side is not a reachable primary")
+    return members[source.address], members[target.address]
+
+
 def move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
     with read_topology([source.address], run.world.access) as topology:
-        members = {member.address: member for member in topology.primaries}
-        if not {source.address, target.address} <= members.keys():
-            raise OperatorError("a side is not a reachable primary")
-        move_slot(slot, members[source.address], members[target.address], [], False, lambda _: run.load.burst())
+        move_slot(slot, *find_primaries(topology, source, target), [], False, lambda _: run.load.burst())
 
 
 # Files

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from copy import deepcopy
 
@@ -16,6 +17,7 @@ from .planner import wipe
 
 CATALOG_FILE = f"{NODES_FILE}.catalog"
 AOF_DIRECTORY = f"{DATA_DIRECTORY}/appendonlydir"
+_FILE_NUMBER = re.compile(r"\.\d+")
 
 
 def read_file(disk: Disk, path: str) -> bytes | None:
@@ -87,6 +89,27 @@ def _wait_until_started(run: Injection, node: Node) -> None:
             run.world.scheduler.sleep(0.005 * run.world.settings.slowdown)
 
 
+def _list_wrong_versions(run: Injection, node: Node, path: str) -> dict[str, Sequence[bytes | None]]:
+    disk, kind = node.machine.disk, _FILE_NUMBER.sub("", path)
+    others = [each.machine.disk for each in run.world.data_nodes if each is not node]
+    copies = [
+        read_file(it, each) for it in others for each in _list_data_files(it) if _FILE_NUMBER.sub("", each) == kind
+    ]
+    versions: dict[str, Sequence[bytes | None]] = {
+        "old": disk.overwritten[path][-2:],
+        "copied": copies,
+        "deleted": [None] * (run.rng.random() < 0.3),
+    }
+    content = read_file(disk, path) or b""
+    if path.endswith(".manifest"):
+        versions["without its last lines"] = [content[: each.end()] for each in re.finditer(b"\n", content)]
+        versions["edited"] = [content.replace(word, word + b" x", 1) for word in content.split()]
+    elif path.endswith(".aof") and (headers := [*re.finditer(rb"#CRC:\S+", content)][:-1]):
+        index = run.rng.choice(headers).start() + run.rng.randrange(8)
+        versions["wrong in a block's header"] = [content[:index] + b"X" + content[index + 1 :]]
+    return versions
+
+
 def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
     """If the node rejects the file, the operator puts the right one back."""
     disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
@@ -97,8 +120,8 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
     disk.sync_all()  # A node does not sync its second record of the AOF's files.
     node.machine.cut_power()
     path = run.rng.choice(paths)
-    original, versions = read_file(disk, path), {"old": disk.overwritten[path][-2:], "copied": _list_copies(run, path)}
-    _replace(run, node, path, versions | {"deleted": [None] * (run.rng.random() < 0.3)})
+    original = read_file(disk, path)
+    _replace(run, node, path, _list_wrong_versions(run, node, path))
     wrong, node.may_exit = read_file(disk, path), True
     if not has_aof or (wrong is None and path.endswith(".manifest")):  # Otherwise the node must notice a loss.
         run.truth.on_files_changed(node)

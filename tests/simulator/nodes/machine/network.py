@@ -173,9 +173,10 @@ class DatagramSocket(Socket):
             data = filtered
         is_mangled = network.rng.random() < source.loss_rate + target.loss_rate
         for _ in range(network.rng.choice([0, 0, 0, 2]) if is_mangled else 1):
-            network.scheduler.call_later(network.draw_delay_s(source, target), partial(self._deliver, data, address))
+            network.scheduler.call_later(network.draw_delay_s(source, target), partial(self.deliver, data, address))
 
-    def _deliver(self, data: bytes, address: Address) -> None:
+    def deliver(self, data: bytes, address: Address) -> None:
+        """Let a datagram of this socket arrive now. No filter or observer sees it."""
         network, target = self.network, self.network.machines[address[0]]
         if not network.is_open(self.machine, target):
             return

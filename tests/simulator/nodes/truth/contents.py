@@ -19,6 +19,9 @@ from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 from pyredis_cluster.node.storage.types.stream.groups import Group
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
+LOCAL_PREFIX = b"local:"
+"""Marks the keys that a drill writes to a replica. They are part of no version."""
+
 
 class Key(NamedTuple):
     database: int
@@ -137,7 +140,7 @@ class Reader:
                 self.touch_all([database])
         while self.touched:
             place = self.touched.pop()
-            old, new = self._entries.pop(place, None), _read_entry(*place)
+            old, new = self._entries.pop(place, None), read_entry(*place)
             if new is not None:
                 self._entries[place] = new
             if new is not old:
@@ -145,9 +148,9 @@ class Reader:
         return self._content
 
 
-def _read_entry(database: Database, name: bytes) -> Entry | None:
+def read_entry(database: Database, name: bytes) -> Entry | None:
     value = database.slots[key_slot(name)].get(name)
-    if value is None:
+    if value is None or name.startswith(LOCAL_PREFIX):
         return None
     description = _describe_packed(value) if type(value) is Packed else _describe_value(value)
     expiry_ms, due_ms = database.expiry_ms(name), inf

@@ -1,0 +1,9 @@
+"""Operations that nothing disturbs, and that must therefore have exactly their documented effect.
+
+Beside other faults, an operation may fail. So only a drill notices one that can never succeed, a fixed timeout that is
+too short, or a request that should have been rejected. Every run ends with some, under load and under the oracle.
+"""
+
+from . import files, members, rejections, replication, slots
+
+__all__ = ["files", "members", "rejections", "replication", "slots"]

@@ -1,0 +1,122 @@
+"""How a drill is declared and run, and the steps that drills share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from pyredis_cluster.chaos.workloads import tag_slot
+from pyredis_cluster.errors import NodeRefused, OperatorError
+
+from ...checks import find_unrecovered
+from ...settings import Settings
+from ...world import Node
+from ..injection import Injection, fault
+
+DRILLS_PER_FAULT = 4
+ALL_DRILLS_RATE = 0.2
+_FALSE_ALARMS = "as failing", "+sdown", "MASTER timeout", "Disconnecting timedout"
+
+Perform = Callable[[Injection], None]
+
+
+class _Drill(NamedTuple):
+    """An operation that raises OperatorError unless it has its effect."""
+
+    name: str
+    perform: Perform
+    applies: Callable[[Settings], object]
+    stops_nodes: bool
+
+
+class _Impossible(Exception):
+    """Earlier faults have left no shard on which this drill could run."""
+
+
+_DRILLS: list[_Drill] = []
+
+
+def drill(applies: Callable[[Settings], object], *, stops_nodes: bool = False) -> Callable[[Perform], None]:
+    """Register a drill under the name of its function. Unless it `stops_nodes`, no node may be taken for failed."""
+    return lambda perform: _DRILLS.append(_Drill(perform.__name__.replace("_", "-"), perform, applies, stops_nodes))
+
+
+@fault(1, is_planned=True, runs_alone=True)
+def drills(run: Injection) -> None:
+    world, label = run.world, run.label
+    usable = [each for each in _DRILLS if each.applies(world.settings)]
+    run.rng.shuffle(usable)
+    for each in usable if run.rng.random() < ALL_DRILLS_RATE else usable[:DRILLS_PER_FAULT]:
+        run.label, first_line = f"{label}: {each.name}", len(world.timeline.lines)
+        with world.requiring_progress(f"the drill {each.name}"), suppress(_Impossible):
+            each.perform(run)
+            wait_for_recovery(run)
+            if not each.stops_nodes:
+                require_not_logged(run, first_line, *_FALSE_ALARMS)
+
+
+def wait_for_recovery(run: Injection) -> None:
+    run.world.wait_until("unavailable", lambda: find_unrecovered(run.world))
+
+
+def require(run: Injection, condition: Callable[[], object], problem: str) -> None:
+    run.load.burst()
+    run.world.wait_until("stalled", lambda: None if condition() else f"{run.label}: {problem}", 0.005)
+
+
+def find_line(run: Injection, first_line: int, *texts: str) -> str | None:
+    return next((line for line in run.world.timeline.lines[first_line:] if any(text in line for text in texts)), None)
+
+
+def require_not_logged(run: Injection, first_line: int, *texts: str) -> None:
+    if line := find_line(run, first_line, *texts):
+        raise OperatorError(f"it has caused {line.strip()!r}")
+
+
+def require_rejected(node: Node, error: str, *command: object) -> None:
+    """Require an error reply that contains this text."""
+    try:
+        reply = node.call(*command)
+    except NodeRefused as refusal:
+        if error not in refusal.message:
+            raise
+    else:
+        raise OperatorError(f"{node} answers {command} with {reply!r}, not with {error!r}")
+
+
+@contextmanager
+def configured(node: Node, name: str, value: object) -> Iterator[None]:
+    """Change a directive during the block."""
+    _, original = node.call("CONFIG", "GET", name)
+    node.call("CONFIG", "SET", name, value)
+    yield
+    node.call("CONFIG", "SET", name, original)
+
+
+def _list_tags(run: Injection, primary: Node) -> list[str]:
+    is_cluster = run.world.settings.is_cluster
+    return [tag for tag in run.load.tags if not is_cluster or primary.data.cluster.owns_all([tag_slot(tag)])]
+
+
+def choose_key(run: Injection, primary: Node) -> str:
+    """Return the name of a counter on a primary from `choose_shard`."""
+    return f"drill:{{{run.rng.choice(_list_tags(run, primary))}}}"
+
+
+def list_shards(run: Injection, *, count_min: int = 1) -> list[list[Node]]:
+    """Return the shards that have slots. End the drill if there are too few."""
+    shards = [
+        each for each in run.world.list_shards() if not run.world.settings.is_cluster or each[0].core.myself.owned
+    ]
+    if len(shards) < count_min:
+        raise _Impossible
+    return shards
+
+
+def choose_shard(run: Injection, *, size_min: int = 1) -> list[Node]:
+    """Return a shard that the clients use, with its primary first. End the drill if none is large enough."""
+    if not (shards := [each for each in list_shards(run) if len(each) >= size_min and _list_tags(run, each[0])]):
+        raise _Impossible
+    run.hit(*(shard := run.rng.choice(shards)))
+    return shard

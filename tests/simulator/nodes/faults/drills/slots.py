@@ -1,0 +1,177 @@
+"""Drills of slot migrations and assignments."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, suppress
+
+from pyredis_cluster.errors import NodeRefused, OperatorError
+from pyredis_cluster.gossip.model.messages import Kind
+from pyredis_cluster.gossip.model.slot_set import mask_of, slots_of
+from pyredis_cluster.node.cluster.migration.job import Job, JobState
+
+from ...datagrams import drop_kinds
+from ...settings import Settings
+from ...world import DATA_DIRECTORY, Node
+from ..injection import Injection
+from ..operations import move_keys, plan_move, run_reshard
+from .drill import (
+    drill,
+    find_line,
+    list_shards,
+    require,
+    require_rejected,
+    wait_for_recovery,
+)
+
+FRAGMENTS = 700
+"""This many separate slots make a member's record too large for a datagram."""
+
+
+def _has_fast_shards(settings: Settings) -> bool:
+    return settings.shards > 1 and not settings.is_slow
+
+
+def choose_move(run: Injection) -> tuple[Node, Node, int]:
+    """Choose among the primaries with slots, because an empty one may lack the replicas to be a target."""
+    return plan_move(run, [primary for primary, *_ in list_shards(run, count_min=2)])
+
+
+def _list_unused_slots(run: Injection, primary: Node) -> list[int]:
+    """Return some of a primary's slots, but not those of the clients or of an unsharded database."""
+    pinned = [each.pinned_slot for each in primary.data.keyspace.databases if each.pinned_slot is not None]
+    return [*slots_of(primary.core.myself.owned & ~mask_of([*run.load.slots, *pinned]))][1:]
+
+
+def _start_job(source: Node, target: Node, *slots: int) -> Job:
+    earlier = {job.name for job in source.data.migrations.jobs()}
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *sorted(2 * slots), "NODE", target.core.myself.id)
+    return next(job for job in source.data.migrations.jobs() if job.name not in earlier)
+
+
+def _require_outcome(run: Injection, jobs: Sequence[Job], outcome: JobState) -> None:
+    """Wait for jobs to end like this, unless a client ends them with a flush. Check the owners of their slots."""
+    require(run, lambda: all(job.state.is_final for job in jobs), "a job does not end")
+    wait_for_recovery(run)
+    for job in jobs:
+        flushes = [line for line in run.world.timeline.lines if "the database was flushed" in line]
+        if job.state is not outcome and not any(each.name in line for each in jobs for line in flushes):
+            raise OperatorError(f"a job has ended as {job.state.value}: {job.message}")
+        owner_id = job.target_id if job.state is JobState.SUCCESS else job.source_id
+        if not all(node.data.cluster.is_owned_by(job.slots, owner_id) for node in run.world.data_nodes):
+            raise OperatorError(f"slot {job.slots[0]} has the wrong owner after a job has ended as {job.state.value}")
+
+
+def _delay_handoffs(run: Injection) -> AbstractContextManager[None]:
+    return run.world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST]))
+
+
+def _move(run: Injection, start: Callable[[Node, Node, int], object]) -> None:
+    """Move a slot, unless a client ends that with a flush."""
+    if not run.load.wipes_databases:
+        source, target, slot = choose_move(run)
+        first_line = len(run.world.timeline.lines)
+        run.load.swarm.hammer(slot)
+        start(source, target, slot)
+        require(
+            run,
+            lambda: target.data.cluster.owns_all([slot]) or find_line(run, first_line, "the database was flushed"),
+            f"{target} does not get slot {slot}",
+        )
+
+
+@drill(lambda settings: settings.shards > 1)
+def migrate_slots(run: Injection) -> None:
+    def start(source: Node, target: Node, slot: int) -> None:
+        if run.rng.random() < 0.3:
+            target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+        else:
+            _start_job(source, target, slot)
+
+    _move(run, start)
+
+
+@drill(lambda settings: settings.shards > 1)
+def reshard(run: Injection) -> None:
+    _move(run, lambda _, target, slot: run_reshard(run, target, slot))
+
+
+@drill(lambda settings: settings.shards > 1 and not settings.is_sync)
+def migrate_keys(run: Injection) -> None:
+    _move(run, lambda *move: move_keys(run, *move))
+
+
+@drill(_has_fast_shards)
+def write_before_the_handoff(run: Injection) -> None:
+    """Write to a slot after its snapshot. If any node of the source's shard saves that, the target must too."""
+    world, (source, target, slot) = run.world, choose_move(run)
+    [shard], key = (
+        (each for each in list_shards(run) if source in each),
+        f"{{{run.load.tag_of(slot)}}}{run.rng.randrange(10**9)}",
+    )
+    is_saved = False
+    with _delay_handoffs(run):
+        job = _start_job(source, target, slot)
+        world.scheduler.sleep(0.3)
+        with source.connect() as connection:
+            connection.pipeline([["SET", key, 1], ["WAIT", len(shard) - 1, 0]])
+        if world.settings.persistence == "rdb" and not run.load.wipes_databases:
+            with suppress(NodeRefused):  # A child is saving.
+                is_saved = bool(run.rng.choice(shard).call("SAVE"))
+                world.scheduler.sleep(0.3)  # A replica reports its snapshots from its cron.
+    _require_outcome(run, [job], JobState.SUCCESS)
+    snapshot = target.machine.disk.read_synced(f"{DATA_DIRECTORY}/dump.rdb")
+    if is_saved and job.state is JobState.SUCCESS and key.encode() not in snapshot:
+        raise OperatorError(f"{target} has not saved {key}")
+
+
+@drill(_has_fast_shards)
+def migrate_concurrently(run: Injection) -> None:
+    """Run several jobs at once. One may leave the slots so fragmented that the records travel as deltas."""
+    source, target, slot = choose_move(run)
+    unused = _list_unused_slots(run, source)[::2]
+    groups = [slot], unused[:1], unused[1 : run.rng.choice([2, 2, FRAGMENTS])]
+    _require_outcome(run, [_start_job(source, target, *slots) for slots in groups if slots], JobState.SUCCESS)
+
+
+@drill(_has_fast_shards)
+def cancel_migrations(run: Injection) -> None:
+    """Cancel running and queued jobs."""
+    source, target, slot = choose_move(run)
+    with _delay_handoffs(run):
+        jobs = [_start_job(source, target, each) for each in (slot, *_list_unused_slots(run, source)[:2])]
+        run.sleep_up_to(0.05)
+        source.call("CLUSTER", "MIGRATION", "CANCEL", "ID", jobs[-1].name)
+        source.call("CLUSTER", *run.rng.choice([["CANCELSLOTMIGRATIONS"], ["MIGRATION", "CANCEL", "ALL"]]))
+    _require_outcome(run, jobs, JobState.CANCELLED)
+
+
+@drill(_has_fast_shards)
+def cancel_import(run: Injection) -> None:
+    source, target, slot = choose_move(run)
+    with _delay_handoffs(run):
+        name = target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+        run.sleep_up_to(run.rng.choice([0, 0.05]))
+        target.call("CLUSTER", "MIGRATION", "CANCEL", "ID", name)
+    run.sleep_up_to(0.2)
+    wait_for_recovery(run)
+    require(run, lambda: source.data.cluster.owns_all([slot]), f"slot {slot} has moved")
+
+
+@drill(lambda settings: _has_fast_shards(settings) and not settings.is_sync)
+def reassign_slot(run: Injection) -> None:
+    """Open and close an empty slot, and then give it to another primary without a migration."""
+    nodes, (source, target, _) = run.world.data_nodes, choose_move(run)
+    if not (unused := _list_unused_slots(run, source)):
+        return
+    slot = run.rng.choice(unused)
+    for node, state, partner in (target, "IMPORTING", source), (source, "MIGRATING", target):
+        node.call("CLUSTER", "SETSLOT", slot, state, partner.core.myself.id)
+        node.call("CLUSTER", "SETSLOT", slot, "STABLE")
+    require(run, lambda: not any(node.core.slot_map.open_slots() for node in nodes), "the slot stays open")
+    source.call("CLUSTER", "DELSLOTS", slot)
+    require(run, lambda: all(node.core.slot_map.unassigned == 1 << slot for node in nodes), "the slot has an owner")
+    if run.world.settings.directives["cluster-require-full-coverage"] == "yes":
+        require_rejected(target, "CLUSTERDOWN", "GET", "drill")
+    target.call("CLUSTER", "ADDSLOTS", slot)
+    require(run, lambda: not any(node.core.slot_map.unassigned for node in nodes), "the slot has no owner")
