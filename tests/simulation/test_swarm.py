@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from random import Random
 
 import hiredis
+import pytest
 import trio
 from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.execution.dispatch.replay import Replayer
+from pyredis_cluster.node.storage.types import rewrite
+from pyredis_cluster.node.storage.types.payload import dump_value
 
 from tests.simulator.nodes.reach import list_write_commands
-from tests.simulator.nodes.swarm.generator import WRAPPERS, Generator, Mix
+from tests.simulator.nodes.swarm.generator import PREFIX, USES_PER_KEY, WRAPPERS, Generator, Mix
 from tests.simulator.nodes.swarm.grammar import expand, parse
 from tests.simulator.nodes.swarm.templates import (
     FAMILIES,
@@ -22,6 +26,7 @@ from tests.simulator.nodes.swarm.templates import (
     WIPING_COMMANDS,
     split_lines,
 )
+from tests.simulator.nodes.truth.contents import Entry, read_entry
 from tests.support.node import Node, next_iteration
 
 REQUESTS_PER_TEMPLATE = 40
@@ -59,6 +64,40 @@ async def test_every_write_command_is_generated_with_an_effect(nursery: trio.Nur
     assert list_write_commands(node.server) - effects.keys() == set()
     assert not NOT_GENERATED.keys() & effects.keys()
     assert all(node.server.table.resolve(name.encode().split(b"|")).may_write for name in NOT_GENERATED)
+
+
+def replay(node: Node, commands: Iterable[list[bytes]], key: bytes) -> Entry | None:
+    """Apply commands as a replica does, and return a key."""
+    client = node.server.create_replay_client()
+    Replayer(client, lambda reply, name: pytest.fail(f"{name}: {reply!r}")).apply([*commands])
+    return read_entry(client.db, key)
+
+
+@pytest.mark.parametrize(
+    "seeds", [pytest.param(20, marks=pytest.mark.exhaustive), pytest.param(500, marks=pytest.mark.long)]
+)
+@pytest.mark.parametrize("family", FAMILIES)
+async def test_every_generated_value_survives_each_way_of_copying_it(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, family: str, seeds: int
+) -> None:
+    """A simulated run rewrites or dumps only a few of its values. This does it after every command."""
+    monkeypatch.setattr(rewrite, "ELEMENTS_MAX", 2)
+    node, replica, target = (Node(databases="1") for _ in range(3))
+    node.serve(nursery)
+    [database], templates = node.server.keyspace.databases, split_lines(FAMILIES[family].templates)
+    key = b"%b{}:%b:0" % (PREFIX, family.encode())
+    for rng in map(Random, range(int(seeds * FAMILIES[family].weight))):
+        mix = Mix([(family, each) for each in rng.choices(templates, k=6)], [], [], keys=1)
+        generator = Generator("", rng, lambda: node.server.clock.unix_ms)
+        node.ask("DEL", key)
+        for args in (args for _ in range(USES_PER_KEY - 1) for args in generator.generate(mix, database=0)):
+            await run(node, generator, args)
+            entry, value, journal = read_entry(database, key), database.get_raw(key), node.propagated()
+            assert replay(replica, journal, key) == entry, args
+            if journal and entry:
+                restore = [b"RESTORE", key, b"%d" % (entry.expiry_ms or 0), dump_value(value), b"ABSTTL"]
+                for commands in rewrite.rewrite_key(key, value, entry.expiry_ms), [restore]:
+                    assert replay(target, [[b"DEL", key], *commands], key) == entry, args
 
 
 def test_template_expands_to_each_of_its_forms() -> None:

@@ -329,12 +329,7 @@ def _rewrite_large(key: bytes, stream: Stream) -> Commands:
         yield [b"XADD", key, format_id(entry_id), *entry]
     for name, group in stream.groups.items():
         yield from _pending_entries(key, name, group)
-    for entry_id in _deleted_pending_ids(stream):
-        # XDEL raises the stream's max-deleted-entry-id, and XSETID cannot reset that to zero. XTRIM leaves it alone.
-        if stream.length and entry_id > stream.first_id:
-            yield [b"XDEL", key, format_id(entry_id)]
-        else:
-            yield [b"XTRIM", key, b"MINID", format_id(entry_id + 1)]
+    yield from _delete_placeholders(key, stream)
     added = saturate(stream.entries_added)
     counters = [b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", format_id(stream.max_deleted_id)]
     yield [b"XSETID", key, format_id(stream.last_id), *counters]
@@ -369,6 +364,20 @@ def _without_entries(stream: Stream) -> Stream:
 def _deleted_pending_ids(stream: Stream) -> Iterator[int]:
     pending = merge(*(group.pending_from(0) for group in stream.groups.values()))
     return (entry_id for entry_id, _ in groupby(pending) if stream.get(entry_id) is None)
+
+
+def _delete_placeholders(key: bytes, stream: Stream) -> Commands:
+    # XDEL raises the stream's max-deleted-entry-id, which Redis's XSETID cannot reset to zero. XTRIM leaves it alone.
+    if not stream.length:
+        yield [b"XTRIM", key, b"MAXLEN", b"0"]
+        return
+    yield [b"XTRIM", key, b"MINID", format_id(stream.first_id)]
+    highest_id = 0
+    for highest_id in (each for each in _deleted_pending_ids(stream) if each > stream.first_id):
+        yield [b"XDEL", key, format_id(highest_id)]
+    if highest_id > stream.max_deleted_id:
+        # It may even be above the last ID, which XSETID would then reject. From 0-1, it can be set to any value.
+        yield [b"XSETID", key, format_id(max(highest_id, stream.last_id)), b"MAXDELETEDID", b"0-1"]
 
 
 def _pending_entries(key: bytes, name: bytes, group: Group) -> Commands:
