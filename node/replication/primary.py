@@ -373,11 +373,11 @@ class PrimarySide:
 
     def count_acknowledged(self, offset: int) -> int:
         """Return how many online replicas have acknowledged `offset`."""
-        return sum(link.in_sync and link.ack_offset >= offset for link in self.links.values())
+        return len({link.replica for link in self.links.values() if link.in_sync and link.ack_offset >= offset})
 
     def count_synced(self, offset: int) -> int:
         """Return how many online replicas have fsynced `offset`."""
-        return sum(link.in_sync and link.synced_offset >= offset for link in self.links.values())
+        return len({link.replica for link in self.links.values() if link.in_sync and link.synced_offset >= offset})
 
     def request_acks(self) -> None:
         """Send one REPLCONF GETACK at the end of this event-loop iteration."""
@@ -389,7 +389,7 @@ class PrimarySide:
         """Return how many online replicas have sent an ACK within `min-replicas-max-lag`."""
         config = self._config
         oldest_ms = self._clock.monotonic_ms - config.min_replicas_max_lag * 1000
-        return sum(link.in_sync and link.ack_time_ms >= oldest_ms for link in self.links.values())
+        return len({link.replica for link in self.links.values() if link.in_sync and link.ack_time_ms >= oldest_ms})
 
     def update_admission_check(self) -> None:
         """Reject or allow writes according to `min-replicas-to-write`, and to what the replicas can apply."""

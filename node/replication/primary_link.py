@@ -54,6 +54,8 @@ NEW_SAVE = b"NEWSAVE"
 
 POSITION = b"position:"
 """Followed by its position, the capability of a replica that Sentinel monitors. Redis ignores unknown ones."""
+RUN_ID = b"run-id:"
+"""Followed by the ID of a replica's process, the capability by which its primary counts it only once."""
 LACKS = b"lacks:"
 """Followed by a name, the capability of a replica that lacks the libraries of that module."""
 
@@ -168,7 +170,7 @@ class PrimaryLink(Owner):
         self._send([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option])
 
     def _list_introductions(self) -> Iterator[list[bytes]]:
-        config = self._config
+        config, run_id = self._config, self._replication.hooks.run_id
         yield [b"PING"]
         if self.node_id:
             yield [b"REPLCONF", b"cluster-node-id", self.node_id.encode()]
@@ -183,7 +185,7 @@ class PrimaryLink(Owner):
             yield [b"REPLCONF", b"capa", POSITION + str(position).encode()]
         for module in self._replication.hooks.find_unusable_modules():
             yield [b"REPLCONF", b"capa", LACKS + module.encode()]
-        yield [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]
+        yield [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", RUN_ID + run_id.encode()]
 
     def _find_claim(self) -> Position | None:
         """Return the position that the primary should have reached, if Sentinel could promote this node instead."""

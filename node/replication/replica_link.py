@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import socket
+from collections.abc import Hashable
 
 from pyredis_cluster.gossip.model.position import Position
 
@@ -59,6 +60,7 @@ class ReplicaLink:
         "next_offset",
         "node_id",
         "position",
+        "run_id",
         "snapshot_only",
         "snapshot_parts",
         "state",
@@ -76,6 +78,8 @@ class ReplicaLink:
         """The replica's ID if it is a member of this cluster."""
         self.incarnation = 0
         """The incarnation that a cluster replica has announced. It identifies the copy of the data that it holds."""
+        self.run_id = b""
+        """Identifies the process of a pyredis-cluster replica."""
         self.listening_port = 0
         self.announced_ip = b""
         self.position: Position | None = None
@@ -111,6 +115,14 @@ class ReplicaLink:
         """The IP address and the listening port of the replica."""
         host = self.announced_ip.decode() if self.announced_ip else peer_host(self.client.peer)
         return host, self.listening_port
+
+    @property
+    def replica(self) -> Hashable:
+        """Identifies the replica, which has two links if it has reconnected before the old one has timed out.
+
+        Its address would not, because replicas behind NAT can share one.
+        """
+        return self.node_id or self.run_id or self
 
     @property
     def name(self) -> str:

@@ -78,6 +78,8 @@ class Shard(Protocol):
 class ReplicationHooks(Protocol):
     """What replication needs from the layers above."""
 
+    run_id: str
+
     @property
     def shard(self) -> Shard | None: ...
     def create_replay_client(self) -> Client: ...

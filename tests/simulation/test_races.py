@@ -10,6 +10,7 @@ from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from tests.simulator.nodes.machine.network import StreamSocket
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import World
 from tests.support.simulated import simulated
@@ -99,3 +100,18 @@ def test_wait_does_not_count_a_replica_that_has_not_loaded_its_snapshot(world: W
         assert connection.call("WAIT", 1, 50) == 0
         replica.process.thaw()
         assert connection.call("WAIT", 1, 500) == 1
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("topology", ["standalone", "cluster"])
+@simulated(replicas=1)
+def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: World, topology: str) -> None:
+    primary, replica = world.data_nodes
+    with primary.connect() as connection:
+        assert connection.pipeline([["SET", "k", "v"], ["WAIT", 1, 0]]) == [b"OK", 1]
+        for sock in replica.process.descriptors.values():
+            if isinstance(sock, StreamSocket) and sock.peer and sock.peer.address == primary.client_endpoint:
+                sock.release = lambda: None  # Its FIN is lost.
+        replica.call("CLIENT", "KILL", "TYPE", "master")
+        wait_for(world, lambda: len(primary.data.replication.primary.links) == 2)
+        assert connection.call("WAIT", 2, 50) == 1

@@ -19,7 +19,7 @@ from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.quoting import split_args
 from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
 from ...replication.failover import FailoverState
-from ...replication.primary_link import LACKS, NEW_SAVE, POSITION, SAVING, VOLATILE, LinkState
+from ...replication.primary_link import LACKS, NEW_SAVE, POSITION, RUN_ID, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.replication import DAMAGED
 from ...server.data_node import DataNode
@@ -267,6 +267,7 @@ def replconf(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         link.version = options.version
     link.accepts_eof |= b"eof" in options.capabilities
     link.accepts_psync2 |= b"psync2" in options.capabilities
+    link.run_id = next((each for each in options.capabilities if each.startswith(RUN_ID)), link.run_id)
     for found in filter(None, map(_POSITION.fullmatch, options.capabilities)):
         link.position = Position(*map(int, found.groups()))
     for name in (loaded.module.name for loaded in server.modules):
