@@ -18,6 +18,12 @@ from .routing import DOWN
 
 log = logging.getLogger("pyredis")
 
+_FLUSH_WITHOUT_QUORUM = CommandError(
+    "This master has no quorum, so a replica may be serving its keys. To empty only this node, for example for "
+    "CLUSTER RESET, first run CONFIG SET cluster-allow-data-loss yes",
+    "CLUSTERDOWN",
+)
+
 
 class Fence:
     """Holds back commands and replies as soon as a primary is no longer sure that it still is one, as after a stall.
@@ -71,9 +77,11 @@ class Fence:
             self._reactor.commit_barrier.append(self._release_replies)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        # Without a quorum a flush is allowed, because CLUSTER RESET needs it.
-        is_cleanup = self._core.health.is_isolated and command.name in ("flushall", "flushdb")
-        return DOWN if command.is_write and not is_cleanup and not client.flags & CLIENT_PRIMARY else None
+        if not command.is_write or client.flags & CLIENT_PRIMARY:
+            return None
+        if self._core.health.is_isolated and command.name in ("flushall", "flushdb"):
+            return None if self._core.config.allow_data_loss else _FLUSH_WITHOUT_QUORUM
+        return DOWN
 
     def await_confirmation(self) -> bool:
         """Block until it is known whether this node is still a primary, and return whether it is."""

@@ -85,3 +85,17 @@ def test_loaded_keys_claim_a_slot_only_if_the_cluster_confirms_that_it_is_free(w
     node.start()
     settle(world)
     assert (owner if has_owner else node).call("GET", "a") == (None if has_owner else b"old")
+
+
+@simulated(topology="cluster", replicas=2, persistence="always")
+def test_primary_that_returns_without_a_quorum_is_flushed_only_on_purpose(world: World) -> None:
+    primary = world.nodes[0]
+    primary.call("SET", "key", 1)
+    for node in world.nodes:
+        node.machine.cut_power()
+    primary.start()
+    wait_for(world, lambda: primary.is_ready and primary.core.health.is_isolated)
+    with pytest.raises(OperatorError, match="cluster-allow-data-loss"):
+        primary.call("FLUSHALL")
+    primary.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
+    assert primary.call("FLUSHALL") == primary.call("CLUSTER", "RESET") == b"OK"
