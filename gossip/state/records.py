@@ -80,9 +80,9 @@ class Records:
         version = self._myself.record.version + (VERSION_MAJOR_STEP if is_major else 1)
         fields["version"] = max(fields.get("version", version), first_version(fields.get("config_epoch", 0)))
         given_up = self._myself.record.slots & ~fields.get("slots", self._myself.record.slots)
-        # Epochs, roles and released slots must survive a power cut: the node must never serve a slot again whose keys
-        # have moved away. Other changes only need to survive the process.
-        self._outbox.persist(durable="config_epoch" in fields or "primary_id" in fields or given_up != 0)
+        # Epochs, roles and slots must survive a power cut. Otherwise the node could serve a slot whose keys have moved
+        # away, or give up a new slot to its previous owner's old claim. Other changes only need to survive the process.
+        self._outbox.persist(durable="config_epoch" in fields or "primary_id" in fields or "slots" in fields)
         before = self._myself.record
         changed = self.replace_record(self._myself, replace(before, **fields))
         self._history.record_change(before, self._myself.record)
