@@ -66,6 +66,7 @@ _GOSSIP: Final = int(Kind.GOSSIP)
 _DETECTOR_KINDS: Final = (int(Kind.PING_REQ), int(Kind.REPORT))
 """Message kinds for which the detector marks the core dirty itself, if needed."""
 _BUSY: Final = int(Kind.BUSY)
+_CHALLENGE: Final = int(Kind.CHALLENGE)
 _MEET: Final = int(Kind.MEET)
 _MEET_PONG: Final = int(Kind.MEET_PONG)
 
@@ -202,6 +203,9 @@ class ClusterCore:
         if kind in (_MEET, _MEET_PONG):
             self.clock.is_dirty = True
             self.membership.on_meet(sender, message, source)
+            return
+        if kind == _CHALLENGE and sender is not None and self.detector.is_awaiting(sender, message.body[0]):
+            self.health.on_disowned(sender)
             return
         if sender is not None and sender.boot == message.boot:
             if kind == _BUSY:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from ..model.config import ClusterConfig
 from ..model.effects import StateChanged
-from ..model.member import LEARNER, NEVER
+from ..model.member import LEARNER, NEVER, ClusterNode
 from ..model.protocol import PROTOCOL_VERSION_MIN
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -49,6 +49,7 @@ class Health:
         self.is_catching_up = False
         """Whether this node has been away, and has yet to fetch a later catalog."""
         self._was_away = not confirmed
+        self._disowned_at_ms = NEVER
         self._convergence = None if confirmed else start_check()
         """The pending confirmation, if any."""
 
@@ -68,6 +69,13 @@ class Health:
     def require_confirmation(self) -> None:
         """Stop trusting the local view until a majority confirms it, because updates may have been missed."""
         self._convergence, self._was_away = self._start_check(), True
+
+    def on_disowned(self, member: ClusterNode) -> None:
+        """Handle a member's reply that it has removed this node. Half of the voters are then no longer a quorum."""
+        # 1. Half of the voters are down, and the operator forgets them. 2. The rest elects their successors.
+        # 3. They return together. Among themselves they are half of the voters that they know, which is a quorum.
+        self._clock.mark_dirty()
+        member.disagreed_at_ms = self._disowned_at_ms = self._clock.now_ms
 
     def on_confirmed(self) -> None:
         """Mark this node as confirmed. A learner becomes a voter."""
@@ -95,7 +103,9 @@ class Health:
     def check_quorum(self) -> bool:
         """Update `is_isolated`, and return whether a pending confirmation has found its majority. O(suspects)."""
         voters, learners = self._unreachable()
-        self.is_isolated = voters > 0 and len(self._view.voter_ids()) - voters < self._view.blocking_quorum(learners)
+        is_disowned = self._clock.now_ms - self._disowned_at_ms < self._config.report_window_ms
+        needed = self._view.blocking_quorum(learners + int(is_disowned))
+        self.is_isolated = voters > 0 and len(self._view.voter_ids()) - voters < needed
         if self.is_isolated:
             self.require_confirmation()
             return False

@@ -18,8 +18,8 @@ class ConvergenceCheck:
     Earlier probes do not count, because a stopped process finds stale replies in its socket. If this node is the only
     voter, another member must agree too, because the learners may have become voters and replaced it.
 
-    Exactly half of the voters is enough after the rejoin delay, because the other half cannot elect a successor. Voters
-    that are forgotten meanwhile still count as the other half, because a partition may have used their votes.
+    Exactly half of the voters is enough once the other half has been silent for the rejoin delay, because that half
+    cannot elect a successor. Voters that are forgotten meanwhile still belong to it, because they may have voted.
 
     A reply with another digest never counts, however long this node has waited: 1. B replaces A. 2. A returns, and its
     state exchanges fail. 3. If A served, it would lose those writes as soon as it heard of B.
@@ -58,13 +58,16 @@ class ConvergenceCheck:
         if self._myself.is_learner:
             needed = self._view.majority() if self._registry.is_sync else own_vote + 1
             return in_reach >= self._view.majority() and agreeing >= needed
-        if agreeing >= self._view.majority() and (agreeing > 1 or self._another_agrees()):
+        learners = self._unheard_learners()  # They may have become voters.
+        if 2 * agreeing > len(self._view.voter_ids()) + learners and (agreeing > 1 or self._another_agrees()):
             return True
         forgotten = max(0, self._voters_before - len(self._view.voter_ids()))
-        if agreeing < self._view.blocking_quorum(forgotten + self._unheard_learners()):
+        if agreeing < self._view.blocking_quorum(forgotten + learners):
             self._quorum_since_ms = None
-        elif self._quorum_since_ms is None:
-            self._quorum_since_ms = self._clock.now_ms
+        else:
+            since_ms = self._clock.now_ms if self._quorum_since_ms is None else self._quorum_since_ms
+            objections_ms = [node.disagreed_at_ms for node in self._view.voters() if not self._agrees(node)]
+            self._quorum_since_ms = max([since_ms, *objections_ms])
         return self._clock.now_ms >= self._due_ms()
 
     def find_missing(self) -> list[ClusterNode]:

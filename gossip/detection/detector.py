@@ -424,6 +424,8 @@ class Detector:
         sender.answered, sender.answered_digest = sequence, message.digest
         if message.digest == self._view.digest:
             sender.agreed = sequence
+        else:
+            sender.disagreed_at_ms = now_ms
         sender.ping_sent_ms = NEVER
         was_suspected = sender.suspected or sender.failed or sender.refused_at_ms != NEVER
         late = trip_ms >= self._config.probe_timeout_ms

@@ -124,7 +124,10 @@ class ReplayProtection:
             has_open_challenge = pending is not None and self._clock.now_ms < pending.expires_at_ms
             # A node without peers accepts new members only through MEET.
             only_by_meet = len(self._view.nodes) == 1 or not self._config.tags_prove_membership
-            if self._removals.is_removed(message.sender) or (only_by_meet and not has_open_challenge):
+            is_removed = self._removals.is_removed(message.sender)
+            if is_removed and message.kind == Kind.PING:  # Silence would let it take this member for dead.
+                self._outbox.send_bare(source, Kind.CHALLENGE, (message.probe, True))
+            if is_removed or (only_by_meet and not has_open_challenge):
                 raise Dropped("unknown_sender")
             if only_by_meet:
                 return False

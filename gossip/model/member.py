@@ -352,6 +352,8 @@ class ClusterNode:
     failed_at_ms: float = NEVER
     suspected_at_ms: float = NEVER
     """When the current suspicion began."""
+    disagreed_at_ms: float = NEVER
+    """When it last answered a probe with another digest, or as a member that has removed this node."""
     busy_at_ms: float = NEVER
     """When it last reported that a slow command keeps it from answering."""
     busy_sequence: tuple[int, int] = (0, 0)

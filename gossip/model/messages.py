@@ -120,7 +120,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.MF_START: (int,),  # nonce
     Kind.MF_OFFSET: (int, int, int),  # nonce, the primary's offset while paused, its configEpoch
     Kind.MF_CANCEL: (int,),  # nonce
-    Kind.CHALLENGE: (int, bool),  # nonce, whether the recipient is unknown to the sender
+    Kind.CHALLENGE: (int, bool),  # nonce or a removed node's probe, whether the recipient is unknown to the sender
     Kind.PROOF: (int,),  # nonce
     Kind.EPOCH_REQUEST: (int, bytes, int),  # epoch, the primary that will use it, digest of the sender's slots
     Kind.MF_REQUEST: (bytes, int),  # the primary to replace, its configEpoch
