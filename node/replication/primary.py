@@ -352,7 +352,7 @@ class PrimarySide:
         self,
         client: Client,
         offset: int,
-        synced_offset: int = 0,
+        synced_offset: int = -1,
         *,
         may_commit: bool = True,
         is_saving: bool | None = None,
@@ -373,7 +373,8 @@ class PrimarySide:
 
     def count_acknowledged(self, offset: int) -> int:
         """Return how many online replicas have acknowledged `offset`."""
-        return len({link.replica for link in self.links.values() if link.in_sync and link.ack_offset >= offset})
+        loaded = (link for link in self.links.values() if link.in_sync and link.has_acknowledged)
+        return len({link.replica for link in loaded if link.ack_offset >= offset})
 
     def count_synced(self, offset: int) -> int:
         """Return how many online replicas have fsynced `offset`."""

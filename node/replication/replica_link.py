@@ -97,8 +97,8 @@ class ReplicaLink:
         self.has_acknowledged = False
         """Whether it has sent an ACK, which shows that it could load the data."""
         self.ack_offset = 0
-        self.synced_offset = 0
-        """The offset that its AOF has fsynced, or 0 without an AOF."""
+        self.synced_offset = -1
+        """The offset that its AOF has fsynced, or -1 without a complete AOF."""
         self.is_saving: bool | None = None
         """Whether it has a snapshot to finish, or None if it has reported neither snapshots nor an AOF."""
         self.ack_time_ms = 0

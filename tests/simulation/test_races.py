@@ -115,3 +115,9 @@ def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: W
         replica.call("CLIENT", "KILL", "TYPE", "master")
         wait_for(world, lambda: len(primary.data.replication.primary.links) == 2)
         assert connection.call("WAIT", 2, 50) == 1
+
+
+@pytest.mark.exhaustive
+@simulated(topology="standalone", replicas=1)
+def test_waitaof_does_not_count_a_replica_without_an_aof_at_offset_0(world: World) -> None:
+    assert world.data_nodes[0].call("WAITAOF", 0, 1, 50) == [0, 0]

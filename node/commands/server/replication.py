@@ -283,7 +283,7 @@ def replconf(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def _acknowledge(server: DataNode, client: Client, args: Sequence[bytes]) -> bytes:
     if args[0].isdigit():
         offset, *more = args
-        synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"0"
+        synced = more[1] if len(more) == 2 and more[0].upper() == b"FACK" and more[1].isdigit() else b"-1"
         offsets = int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX])
         is_saving = more[:2] == [SAVING, b"1"] if more else None
         server.replication.primary.acknowledge(
