@@ -628,7 +628,7 @@ class Bus(LocalReplication):
         self._journal.epoch.clear()
         self._journal.append(0, [b"FLUSHALL"])  # Otherwise a restart would bring the keys back.
         self.replication.persistence.on_flushall()
-        self.replication.persistence.save_if_flushed()
+        self.replication.persistence.finish_flush()
 
     # Server callbacks
 

@@ -23,6 +23,7 @@ class Admission(IntEnum):
     """
 
     STATUS_REPLIES = auto()  # Rejects nothing: finds the replies that need not wait for a commit.
+    FLUSH = auto()  # Rejects nothing: takes the snapshot of an earlier FLUSHALL.
     MAXMEMORY = auto()  # OOM
     INJECTED_OOM = auto()  # OOM, from a test's fault
     INJECTED_ERROR = auto()  # The error that a test has chosen
@@ -88,7 +89,7 @@ class AdmissionChecks:
         wanted = [(command, args)]
         if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
             wanted += client.queued_commands()
-        for step, (bits, check) in self._checks.items():
+        for step, (bits, check) in [*self._checks.items()]:  # A check may remove itself.
             if command.name in _TRANSACTION_CONTROL and step is not Admission.INJECTED_ERROR:
                 continue
             for each, each_args in wanted:

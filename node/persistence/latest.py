@@ -70,24 +70,27 @@ def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
         if aof_written_s > rdb_written_s:
             return Latest.AOF
         return Latest.RDB if taken_s > aof_written_s else Latest.EITHER
+    if aux.get(ID_AUX, files.id) != files.id:
+        return Latest.EITHER  # The position is one in another AOF.
     recorded, current = tuple(map(int, mark.group(1, 2, 3))), _position(files)
     if recorded < current:
         return Latest.AOF
     if recorded == current:
         return Latest.RDB if mark[4] == _checksum(files) else Latest.EITHER
-    if (aof_id := read_aof_id(files)) and aux.get(ID_AUX, aof_id) != aof_id:
-        return Latest.EITHER  # The position is one in another node's AOF.
     # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
     return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
 
 
-def read_aof_id(files: AofFiles) -> bytes:
-    """Return the ID that the first file of an existing AOF records, or b"" if it has none."""
+def read_id(files: AofFiles, rdb_path: PurePath) -> bytes:
+    """Return the ID of the node's AOF, or else the ID that the RDB file expects it to get, or else b""."""
+    aux = _read_aux(rdb_path)
+    if not files.manifest.files:  # If the snapshot had an AOF, a new one must not pass for that.
+        return aux.get(ID_AUX, b"") if aux.get(_POSITION_AUX, b"").startswith(b"0 0 0 ") else b""
     path = files.path(files.manifest.files[0])
     with suppress(FileNotFoundError), HOST.open_reader(path) as file:
         if annotation := _ID_ANNOTATION.match(file.read(_TAIL_BYTES)):
             return annotation[1]
-    return _read_aux(path).get(ID_AUX, b"")
+    return (aux | _read_aux(path)).get(ID_AUX, b"")
 
 
 def may_hide_later_data(files: AofFiles, rdb_path: PurePath) -> bool:

@@ -151,8 +151,12 @@ class Persistence:
         return bool(self._config.dbfilename) and HOST.exists(self.rdb_path)
 
     def may_have_saved(self, slots: Iterable[int]) -> bool:
-        """Return whether a restart from the RDB file could load keys of any of these slots."""
+        """Return whether a restart without a running AOF could load keys of any of these slots."""
         return bool(self._saved_slots & mask_of(slots))
+
+    def on_aof_changed(self) -> None:
+        """Record that a restart may load the AOF, with keys of any slot, until the next snapshot supersedes it."""
+        self._saved_slots = self._slots_at_fork = ALL_SLOTS
 
     def _find_used_slots(self) -> int:
         return mask_of(self._keyspace.list_used_slots()) if self._config.cluster_enabled else 0
@@ -246,7 +250,6 @@ class Persistence:
             on_end(child.error is None)
 
         if self.child is None:
-            self.save_if_flushed()  # Otherwise the child could replace that snapshot with an earlier one.
             self._last_try_ms = self._clock.monotonic_ms
             self._dirty_at_fork, self._slots_at_fork = self._keyspace.dirty, self._find_used_slots()
             self._saved_slots |= self._slots_at_fork
@@ -400,21 +403,24 @@ class Persistence:
     # -- Commands and cron
 
     def on_flushall(self) -> None:
-        """Handle FLUSHALL: cancel any child and, given save points or a leftover AOF, save before the next reply.
+        """Handle FLUSHALL: cancel any child, and run `finish_flush` before the next command or reply.
 
         A snapshot that was taken now would have half of a transaction, and a replication offset from before the flush.
         """
         self.kill_child()
         # A snapshot from the middle of an AOF's replay would count as later than all of that AOF.
-        is_needed = (self._config.save or self.hooks.append_only.is_leftover()) and not self.context.state.is_loading
-        if is_needed and self.save_if_flushed not in self.reactor.commit_barrier:
-            self.reactor.commit_barrier.append(self.save_if_flushed)
+        if not (self.context.state.is_loading or self.context.admission.has(Admission.FLUSH)):
+            self.context.admission.add(Admission.FLUSH, CHECK_ANY, lambda *_: self.finish_flush())
+            self.reactor.commit_barrier.append(self.finish_flush)
 
-    def save_if_flushed(self) -> None:
-        """Take the snapshot that FLUSHALL has requested, if any, unless a transaction or a script is still running."""
-        if self.save_if_flushed in self.reactor.commit_barrier and self.context.journal.held is None:
-            self.reactor.commit_barrier.remove(self.save_if_flushed)
-            self.save()
+    def finish_flush(self) -> None:
+        """Once the transaction or script has ended, save if there are save points or if an AOF lacks the flush."""
+        if self.context.admission.has(Admission.FLUSH) and self.context.journal.held is None:
+            self.context.admission.remove(Admission.FLUSH)
+            self.reactor.commit_barrier.remove(self.finish_flush)
+            # SHUTDOWN NOSAVE aborts a script halfway.
+            if (self._config.save or self.hooks.append_only.is_leftover()) and not self.context.state.is_stopping:
+                self.save()
 
     def has_saved_everything(self) -> bool:
         """Return whether the RDB file contains the current dataset."""
@@ -436,9 +442,6 @@ class Persistence:
         if self.child is not None:
             log.warning("There is a child saving an .rdb. Killing it!")
             self.close()
-        self.save_if_flushed()
-        with contextlib.suppress(ValueError):  # The script that has flushed is about to be aborted halfway.
-            self.reactor.commit_barrier.remove(self.save_if_flushed)
         if not self.saves_on_shutdown(save):
             return True
         log.info("Saving the final RDB snapshot before exiting.")

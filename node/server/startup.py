@@ -19,7 +19,7 @@ from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
-from ..persistence.latest import Latest, are_related, find_latest, may_hide_later_data, read_aof_id
+from ..persistence.latest import Latest, are_related, find_latest, may_hide_later_data, read_id
 from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
@@ -79,6 +79,7 @@ class Loader:
     def _compare_files(self) -> Latest:
         files, rdb_path = self.append_only.files, self.persistence.rdb_path
         files.read(upgrade=self._config.appendonly)
+        files.id = read_id(files, rdb_path) or files.id
         if not files.manifest.files:
             return Latest.RDB if self.persistence.has_file else Latest.EITHER
         files.has_own_data = self._config.appendonly
@@ -90,7 +91,7 @@ class Loader:
             files.lock.acquire(files.manifest_path)
         except FileInUseError:
             return Latest.EITHER
-        files.has_own_data, files.id = True, read_aof_id(files) or files.id
+        files.has_own_data = True
         return find_latest(files, rdb_path)
 
     def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
@@ -102,6 +103,7 @@ class Loader:
             log.warning("Loaded the AOF despite `appendonly no`, because no RDB file is as recent. "
                         "To start without it, remove %s.", HOST.absolute(files.directory))  # fmt: skip
             self.persistence.data_replaced()
+            self.persistence.on_aof_changed()
         elif not files.manifest.files:
             log.warning("No append-only file exists yet. Loaded the dataset from the RDB file.")
         else:

@@ -99,3 +99,79 @@ def test_primary_that_returns_without_a_quorum_is_flushed_only_on_purpose(world:
         primary.call("FLUSHALL")
     primary.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
     assert primary.call("FLUSHALL") == primary.call("CLUSTER", "RESET") == b"OK"
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["cut-off", "stopped"])
+@simulated(topology="cluster", shards=2, persistence="always", directives={"cluster-require-full-coverage": "no"})
+def test_forgotten_half_of_the_voters_does_not_serve_beside_its_successors(world: World, is_running: bool) -> None:
+    (primary, successor), (other, replica) = world.list_shards()
+    with world.partition([primary, replica]):
+        for node in [] if is_running else [primary, replica]:
+            node.machine.cut_power()
+        other.call("CLUSTER", "FORGET", replica.core.myself.id)
+        wait_for(world, lambda: successor.core.myself.is_primary)
+        other.call("CLUSTER", "FORGET", primary.core.myself.id)
+        wait_for(world, lambda: len(successor.core.nodes) == 2)
+    primary.start()
+    replica.start()
+    for _ in range(10):
+        world.scheduler.sleep(0.3)
+        with pytest.raises(OperatorError):
+            primary.call("SET", "b", "lost")
+
+
+def run_lines(world: World, node: Node, script: str) -> None:
+    """Send each line as a pipeline of commands that semicolons separate, and let any child finish."""
+    for line in script.splitlines():
+        with node.connect() as connection:
+            replies = connection.pipeline(command.split() for command in line.split(";"))
+        assert not any(isinstance(reply, Exception) for reply in replies), replies
+        wait_for(world, lambda: not node.data.persistence.child_active)
+
+
+ON, OFF = "CONFIG SET appendonly yes", "CONFIG SET appendonly no"
+LEFTOVERS = "BGREWRITEAOF", f"{ON}\n{OFF}", f"SAVE\n{ON}\nSET b later\n{OFF}"
+"""Ways to put the keys into an AOF that gets no more writes."""
+
+
+@pytest.mark.parametrize("leftover", LEFTOVERS)
+@pytest.mark.parametrize(
+    "flush",
+    ["FLUSHALL", f"{ON}\nMULTI; FLUSHALL; {OFF}; EXEC", f"{ON}; FLUSHALL; {OFF}", "FLUSHALL; DEBUG RELOAD NOSAVE"],
+)
+@simulated(topology="standalone", replicas=0)
+def test_flush_supersedes_any_leftover_aof(world: World, leftover: str, flush: str) -> None:
+    [node] = world.nodes
+    run_lines(world, node, f"SET b old\n{leftover}\n{flush}")
+    restart(world, node)
+    assert node.call("DBSIZE") == 0
+
+
+@pytest.mark.parametrize("leftover", LEFTOVERS)
+@simulated(topology="standalone")
+def test_leftover_aof_does_not_replace_the_snapshot_of_another_node(world: World, leftover: str) -> None:
+    node, other = world.nodes
+    run_lines(world, node, f"SET b old\n{leftover}")
+    run_lines(world, other, "REPLICAOF NO ONE; SET b restored; SAVE")
+    put_file(node.machine.disk, RDB_FILE, read_file(other.machine.disk, RDB_FILE))
+    other.call("REPLICAOF", *node.client_endpoint)
+    restart(world, node)
+    assert node.call("GET", "b") == b"restored"
+
+
+@pytest.mark.parametrize("leftover", ["SAVE", *LEFTOVERS])
+@pytest.mark.parametrize("way_back", ["MIGRATION IMPORT {slot} {slot}", "ADDSLOTS {slot}", "SETSLOT {slot} NODE {id}"])
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_deleted_key_does_not_return_with_its_slot(world: World, leftover: str, way_back: str) -> None:
+    (node, other, _), slot = world.nodes, key_slot(b"b")
+    run_lines(world, node, f"SET b old\n{leftover}")
+    other.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+    settle(world)
+    other.call("DEL", "b")
+    if "IMPORT" not in way_back:
+        other.call("CLUSTER", "DELSLOTS", slot)
+        wait_for(world, lambda: node.core.slot_map.owners[slot] is None)
+    node.call("CLUSTER", *way_back.format(slot=slot, id=node.core.myself.id).split())
+    settle(world)
+    restart(world, node)
+    assert node.call("GET", "b") is None

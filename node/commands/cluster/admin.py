@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from ...cluster.cluster import Cluster
 from ...cluster.secret import ONLY_LOOPBACK
 from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
+from ...persistence.checkpoints import Checkpoint
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
 from ...protocol.reply import OK, bulk_array, integer, simple
@@ -214,10 +215,19 @@ def save_config(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 # Slots
 
 
-def _add(cluster: Cluster, slots: list[int]) -> bytes:
-    with cluster.bus.changing() as core:
-        admin.add_slots(core, slots, cluster.bus.now_ms())
-    return OK
+def _add(server: DataNode, client: Client, args: list[bytes], slots: list[int]) -> bytes:
+    cluster = server.cluster
+    checkpoint = _save_empty_slots(server, client, slots)
+    return cluster.run_when_answered(
+        client, args, lambda: admin.add_slots(cluster.core, slots, cluster.bus.now_ms()), checkpoint
+    )
+
+
+def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Checkpoint | None:
+    checkpoint = server.migrations.save_empty_slots(slots)
+    if checkpoint is not None and checkpoint.is_saved is None and not client.may_block:
+        raise CommandError("This node must first save a snapshot, which cannot happen inside MULTI", "TRYAGAIN")
+    return checkpoint
 
 
 def _delete(cluster: Cluster, slots: list[int]) -> bytes:
@@ -233,7 +243,7 @@ def add_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Assigns new hash slots to a node.
     Complexity: O(N) where N is the total number of hash slot arguments
     """
-    return _add(server.cluster, _parse_slots(args[2:]))
+    return _add(server, client, args, _parse_slots(args[2:]))
 
 
 @node_command("cluster|addslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
@@ -243,7 +253,7 @@ def add_slots_range(server: DataNode, client: Client, args: list[bytes]) -> byte
     Assigns new hash slot ranges to a node.
     Complexity: O(N) where N is the total number of the slots between the start slot and end slot arguments.
     """
-    return _add(server.cluster, _parse_slot_ranges(args))
+    return _add(server, client, args, _parse_slot_ranges(args))
 
 
 @node_command("cluster|delslots", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
@@ -305,15 +315,17 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
     elif action == b"importing" and len(args) == 5:
         server.migrations.require_no_leftovers(slot)  # Otherwise the snapshot would have them too.
-        checkpoint = server.migrations.save_empty_slots([slot])
-        if checkpoint is not None and checkpoint.is_saved is None and not client.may_block:
-            raise CommandError("This node must first save a snapshot, which cannot happen inside MULTI", "TRYAGAIN")
+        checkpoint = _save_empty_slots(server, client, [slot])
         return cluster.run_when_answered(client, args, lambda: _start_importing(server, slot, node_id), checkpoint)
     elif action == b"node" and len(args) == 5:
         # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
         if node_id == core.myself.id and cluster.is_foreign(slot):
             server.migrations.require_no_leftovers(slot)
-        checkpoint = server.migrations.save_slot(slot) if node_id == core.myself.id and client.may_block else None
+        checkpoint = None
+        if node_id == core.myself.id:
+            checkpoint = (
+                server.migrations.save_slot(slot) if client.may_block else _save_empty_slots(server, client, [slot])
+            )
         return cluster.run_when_answered(client, args, lambda: _assign_slot(server, client, slot, node_id), checkpoint)
     else:
         raise CommandError("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")

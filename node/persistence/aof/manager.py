@@ -197,8 +197,8 @@ class AppendOnlyFile:
         return bool(config.appendonly or config.save or self.files.has_own_data) or self.persistence.has_file
 
     def is_leftover(self) -> bool:
-        """Return whether the AOF is off, but has files that a restart may load."""
-        return not self._config.appendonly and self.files.has_own_data
+        """Return whether the AOF has files that a restart may load, but that get no more writes."""
+        return not self.is_on and self.files.has_own_data
 
     @property
     def is_waiting(self) -> bool:
@@ -382,6 +382,7 @@ class AppendOnlyFile:
         if self._writer is not None:
             self._writer.close()
             self._writer = None
+            self.persistence.on_aof_changed()
             self.error = None
             self._update_admission_check()
             self.reactor.commit_barrier.remove(self.flush)

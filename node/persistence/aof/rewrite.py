@@ -126,6 +126,7 @@ class AofRewriter:
             self._retry_if_first()
             raise
         log.info("Background append only file rewriting started by pid %d", child.pid)
+        self._file.persistence.on_aof_changed()
         self.active, self.scheduled = True, False
         self._count += 1
 

@@ -292,7 +292,7 @@ def test_flushall_kills_the_child_and_empties_the_file(node: Any) -> None:
     node.server.config.rdb_key_save_delay = 10_000_000
     node.ask("BGSAVE")
     node.ask("FLUSHALL")
-    node.server.reactor._before_send()
+    assert node.ask("DBSIZE") == 0
     wait(node)
     assert node.server.persistence.consecutive_failures == 0
     reloaded(node)
