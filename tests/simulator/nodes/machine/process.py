@@ -58,6 +58,7 @@ class Machine:
         self.can_start_threads = self.can_fork = self.can_resolve = True
         self.disk = Disk(Random(rng.random()), lambda: self.unix_ns(network.scheduler.now_ns) / 1e9)
         self.processes: dict[int, Process] = {}
+        self.locks: dict[int, tuple[Process, Description]] = {}
         self.after_power_cut: list[Callable[[], None]] = []
         network.machines[ip] = network.machines[name] = self
 
@@ -345,7 +346,12 @@ class Process(Host, Waitable):
         return [pattern.removesuffix(base) + name for name in directory.entries if fnmatchcase(name, base)]
 
     def flock(self, fd: int, operation: int) -> None:
-        self._find(fd)  # A machine has only one node.
+        """Lock a file until this process ends or closes it. No child inherits the lock."""
+        own, number = (self, self.describe(fd)), self._find(fd).number
+        holder, description = self.machine.locks.get(number, own)
+        if holder is not self and holder.is_alive and description in holder.descriptors.values():
+            raise os_error(errno.EAGAIN)
+        self.machine.locks[number] = own
 
     lockf = flock
 

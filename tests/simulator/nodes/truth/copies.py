@@ -205,7 +205,12 @@ class Copy:
         data, state = self.data, self.data.state
         is_sound = self.has_followed or not (data.append_only.error or data.persistence.rejects_writes)
         is_learner = data.config.cluster_enabled and data.cluster.core.myself.is_learner
-        can_lead = is_sound and not (state.is_shutting_down or state.is_stopping or state.is_damaged or is_learner)
+        # "A replica with `replica-priority 0` is never promoted."
+        has_declined = state.is_replica and (
+            data.config.cluster_replica_no_failover or not data.config.replica_priority
+        )
+        is_unfit = state.is_shutting_down or state.is_stopping or state.is_damaged or is_learner
+        can_lead = is_sound and not (is_unfit or has_declined)
         return Report(self, self.candidates if self.is_loaded else (), can_lead, self.has_followed, state.is_stopping)
 
     def add_reply(self, client: Client, command: str, *, now_s: float, is_routed: bool, staleness: str) -> None:

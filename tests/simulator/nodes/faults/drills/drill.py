@@ -60,8 +60,9 @@ def wait_for_recovery(run: Injection) -> None:
     run.world.wait_until("unavailable", lambda: find_unrecovered(run.world))
 
 
-def require(run: Injection, condition: Callable[[], object], problem: str) -> None:
-    run.load.burst()
+def require(run: Injection, condition: Callable[[], object], problem: str, *, with_load: bool = True) -> None:
+    if with_load:
+        run.load.burst()
     run.world.wait_until("stalled", lambda: None if condition() else f"{run.label}: {problem}", 0.005)
 
 
@@ -83,6 +84,11 @@ def require_rejected(node: Node, error: str, *command: object) -> None:
             raise
     else:
         raise OperatorError(f"{node} answers {command} with {reply!r}, not with {error!r}")
+
+
+def require_reply(node: Node, expected: object, *command: object) -> None:
+    if (reply := node.call(*command)) != expected:
+        raise OperatorError(f"{node} answers {command} with {reply!r}, not with {expected!r}")
 
 
 @contextmanager

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -105,6 +106,20 @@ def pose_as_a_source(run: Injection) -> None:
             except OperatorError:
                 continue
         raise OperatorError(f"{target} answers {stray} with {reply!r}")
+
+
+@drill(lambda settings: settings.shards > 1 and not settings.is_slow)
+def replace_a_source(run: Injection) -> None:
+    """A job that follows a failed one at once must wait until the keys of that one have been purged."""
+    source, target, slot = choose_move(run)
+    establish = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", source.core.myself.id, "x", "SLOTSRANGE", slot, slot]
+    with target.connect() as first, target.connect() as second:
+        first.call(*establish)
+        with suppress(OperatorError):  # A flush may end the job first.
+            first.call("SET", f"forbidden:{{{run.load.tag_of(slot)}}}", 1)
+        _, reply = second.pipeline([["CLUSTER", "MIGRATION", "CANCEL", "ALL"], establish])
+        if reply != b"OK" or target.data.keyspace.count_in_slot(slot):
+            raise OperatorError(f"{target} answers {reply!r} while it has leftover keys")
 
 
 def _forge(sender: Node, epoch: int) -> Iterator[bytes]:

@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, suppress
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slot_set import mask_of, slots_of
+from pyredis_cluster.gossip.ownership.voting import VOTE_HOLD_MS
 from pyredis_cluster.node.cluster.migration.job import Job, JobState
 
 from ...datagrams import drop_kinds
@@ -82,13 +83,22 @@ def _move(run: Injection, start: Callable[[Node, Node, int], object]) -> None:
 
 @drill(lambda settings: settings.shards > 1)
 def migrate_slots(run: Injection) -> None:
-    def start(source: Node, target: Node, slot: int) -> None:
-        if run.rng.random() < 0.3:
-            target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
-        else:
-            _start_job(source, target, slot)
+    _move(run, _start_job)
 
-    _move(run, start)
+
+@drill(_has_fast_shards)
+def import_slots(run: Injection) -> None:
+    """The target's task must complete, even if its first attempt is cancelled on the source."""
+    if not run.load.wipes_databases:
+        source, target, slot = choose_move(run)
+        with _delay_handoffs(run):
+            target.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
+            task = target.data.migrations._requests.active
+            assert task is not None
+            if run.rng.random() < 0.3:
+                require(run, lambda: task.state is JobState.SNAPSHOT, "the import does not start")
+                source.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+        _require_outcome(run, [task], JobState.SUCCESS)
 
 
 @drill(lambda settings: settings.shards > 1)
@@ -175,3 +185,37 @@ def reassign_slot(run: Injection) -> None:
         require_rejected(target, "CLUSTERDOWN", "GET", "drill")
     target.call("CLUSTER", "ADDSLOTS", slot)
     require(run, lambda: not any(node.core.slot_map.unassigned for node in nodes), "the slot has no owner")
+
+
+@drill(lambda settings: _has_fast_shards(settings) and settings.persistence == "rdb")
+def migrate_to_a_node_that_cannot_save(run: Injection) -> None:
+    if not run.load.wipes_databases:
+        source, target, slot = choose_move(run)
+        source.call("INCR", f"drill:{{{run.load.tag_of(slot)}}}")
+        target.machine.can_fork = False
+        job = _start_job(source, target, slot)
+        require(run, lambda: job.state.is_final, "the job does not end")
+        target.machine.can_fork = True
+        _require_outcome(run, [job], JobState.FAILED)
+
+
+@drill(lambda settings: _has_fast_shards(settings) and settings.replicas and not settings.is_sync)
+def fail_over_with_an_open_slot(run: Injection) -> None:
+    """The successors of both sides go on with a migration by MIGRATE, and redirect clients to each other."""
+    source, target, slot = choose_move(run)
+    sides = [source, target]
+    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
+    for primary, *replicas in list_shards(run):
+        if primary in sides and replicas:
+            run.load.swarm.hammer(slot)
+            sides[sides.index(primary)] = replicas[0]
+            replicas[0].call("CLUSTER", "FAILOVER")
+            require(run, lambda: primary.data.state.is_replica, f"{primary} stays the primary")  # noqa: B023
+            wait_for_recovery(run)
+    source, target = sides
+    require_rejected(source, f":{target.address.port}", "GET", f"missing:{{{run.load.tag_of(slot)}}}")
+    if target.core.slot_map.importing.get(slot) is not target.core.nodes[source.core.myself.id]:
+        raise OperatorError(f"{target} does not import slot {slot} from {source}")
+    run.world.scheduler.sleep(VOTE_HOLD_MS / 1000)
+    move_keys(run, source, target, slot)
