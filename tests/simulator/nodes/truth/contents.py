@@ -19,9 +19,6 @@ from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 from pyredis_cluster.node.storage.types.stream.groups import Group
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
-LOCAL_PREFIX = b"local:"
-"""Marks the keys that a drill writes to a replica. They are part of no version."""
-
 
 class Key(NamedTuple):
     database: int
@@ -150,7 +147,7 @@ class Reader:
 
 def read_entry(database: Database, name: bytes) -> Entry | None:
     value = database.slots[key_slot(name)].get(name)
-    if value is None or name.startswith(LOCAL_PREFIX):
+    if value is None:
         return None
     description = _describe_packed(value) if type(value) is Packed else _describe_value(value)
     expiry_ms, due_ms = database.expiry_ms(name), inf

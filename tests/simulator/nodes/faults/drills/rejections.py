@@ -89,6 +89,10 @@ def make_slips(run: Injection) -> None:
             require_rejected(node, error, *command.split())
 
 
+def _establish(source: Node, slot: int) -> list[str]:
+    return f"CLUSTER SYNCSLOTS ESTABLISH {source.core.myself.id} name SLOTSRANGE {slot} {slot}".split()
+
+
 @drill(lambda settings: settings.shards > 1 and not settings.is_slow)
 def pose_as_a_source(run: Injection) -> None:
     """A migration's commands skip ACL checks and redirects, so the target may run only writes to the moving slots."""
@@ -99,7 +103,7 @@ def pose_as_a_source(run: Injection) -> None:
     for stray in (*strays, f"SELECT {databases}", f"SELECT {'9' * 5000}"):
         wait_for_recovery(run)
         with target.connect() as connection:
-            connection.call("CLUSTER", "SYNCSLOTS", "ESTABLISH", source.core.myself.id, "x", "SLOTSRANGE", slot, slot)
+            connection.call(*_establish(source, slot))
             try:
                 connection.call("SET", inside, 1)  # A flush may end the job first.
                 reply = connection.call(*stray.split())
@@ -112,7 +116,7 @@ def pose_as_a_source(run: Injection) -> None:
 def replace_a_source(run: Injection) -> None:
     """A job that follows a failed one at once must wait until the keys of that one have been purged."""
     source, target, slot = choose_move(run)
-    establish = ["CLUSTER", "SYNCSLOTS", "ESTABLISH", source.core.myself.id, "x", "SLOTSRANGE", slot, slot]
+    establish = _establish(source, slot)
     with target.connect() as first, target.connect() as second:
         first.call(*establish)
         with suppress(OperatorError):  # A flush may end the job first.

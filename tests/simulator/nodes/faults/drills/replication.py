@@ -11,7 +11,6 @@ from pyredis_cluster.node.execution.dispatch.replay import ReplayError
 
 from ...machine.process import MEMORY_BYTES
 from ...settings import Settings
-from ...truth.contents import LOCAL_PREFIX
 from ...world import Node
 from ..injection import Injection
 from ..operations import shut_down
@@ -152,18 +151,3 @@ def read_without_a_link(run: Injection) -> None:
             require_rejected(replica, "MASTERDOWN", "KEYS", "drill:*")
         wait_for_recovery(run)
         replica.call("KEYS", "drill:*")
-
-
-@drill(lambda settings: settings.topology == "standalone" and has_fast_replicas(settings), stops_nodes=True)
-def write_to_replica(run: Injection) -> None:
-    """Only the replica can expire its own keys, and a restart discards them."""
-    *_, replica = choose_shard(run, size_min=2)
-    lasting, brief = LOCAL_PREFIX + b"lasting", LOCAL_PREFIX + b"brief"
-    with configured(replica, "replica-read-only", "no"):
-        replica.call("SET", lasting, 1, "EX", 10**6)
-        replica.call("SET", brief, 1, "PX", 150)
-        require(run, lambda: replica.data.keyspace.databases[0].get_raw(brief) is None, f"{brief!r} stays")
-        if not (replica.call("EXISTS", lasting) or run.load.wipes_databases):
-            raise OperatorError(f"{lasting!r} has expired early")
-    for _ in shut_down(run, replica):
-        run.load.burst()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,11 +10,12 @@ from math import inf
 
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.node.persistence.aof.blocks import MARK
 
 from ...settings import SHORT_TIMES, Settings
 from ...world import DATA_DIRECTORY, Node
 from ..injection import Injection
-from ..state_files import read_file
+from ..state_files import AOF_DIRECTORY, put_file, read_file
 from .drill import drill, require, require_rejected, require_reply
 
 RESTARTS = 6
@@ -87,6 +89,45 @@ def restart_from_either_file(run: Injection) -> None:
 
 
 @drill(_is_cheap)
+def mix_two_aofs(run: Injection) -> None:
+    """A server does not start if one file of its AOF is from another server."""
+    with _scratch_server(run, ("appendonly", "yes")) as node, _scratch_server(run, ("appendonly", "yes")) as other:
+        for each in node, other:
+            each.call("INCR", "key")
+            each.machine.cut_power()
+        node.may_exit = True
+        for path in [f"{AOF_DIRECTORY}/{entry.name}" for entry in node.data.append_only.files.manifest.files]:
+            own = read_file(node.machine.disk, path)
+            put_file(node.machine.disk, path, read_file(other.machine.disk, path))
+            _start(run, node)
+            if node.is_running:
+                raise OperatorError(f"{node} has loaded {path} of {other}")
+            put_file(node.machine.disk, path, own)
+
+
+@drill(_is_cheap)
+def damage_an_aof(run: Injection) -> None:
+    """With a wrong byte before its last write, a server either does not start or has all its data."""
+    with _scratch_server(run, ("appendonly", "yes")) as node:
+        for commands in "INCR key; BGREWRITEAOF", "INCR key", "MULTI; INCR key; INCR key; EXEC", "INCR key":
+            _send(run, node, commands)
+        disk, node.may_exit = node.machine.disk, True
+        paths = [f"{AOF_DIRECTORY}/{entry.name}" for entry in node.data.append_only.files.manifest.files]
+        for path in run.rng.choices(paths, [1, 4], k=2 * RESTARTS):
+            node.machine.cut_power()
+            content = read_file(disk, path) or b""
+            headers = [each.start() for each in re.finditer(MARK, content)][:-1]
+            anywhere = run.rng.randrange(content.rindex(MARK) if headers else len(content))
+            index = run.rng.choice([anywhere, *(start + run.rng.randrange(len(MARK)) for start in headers)])
+            run.hit(node, detail=f"byte {index} of {path}")
+            put_file(disk, path, content[:index] + b"X" + content[index + 1 :])
+            _start(run, node)
+            if node.is_running:
+                require_reply(node, b"5", "GET", "key")
+            put_file(disk, path, content)
+
+
+@drill(_is_cheap)
 def share_a_directory(run: Injection) -> None:
     """A second server on a machine starts only with file names of its own, and then keeps its own data."""
     files = run.rng.choice([("appendonly", "yes"), ("save", "3600 1")])
@@ -124,6 +165,18 @@ def set_copies_aside(run: Injection) -> None:
         content = b"".join(read_file(disk, path) or b"" for path in paths)
         if (kept := [number for number in range(5) if b"copy-%d" % number in content]) != [largest, 2, 3]:
             raise OperatorError(f"{replica} has kept the copies {kept}")
+
+
+@drill(_is_cheap)
+def write_to_a_replica(run: Injection) -> None:
+    """Only the replica can expire its own keys, and a restart discards them."""
+    with _scratch_server(run) as primary, _scratch_server(run, ("replica-read-only", "no")) as replica:
+        _follow(run, replica, primary)
+        _send(run, replica, "SET lasting 1 EX 1000; SET brief 1 PX 150; SAVE")
+        require(run, lambda: replica.call("DBSIZE") == 1, f"{replica} does not expire exactly one key")
+        replica.machine.cut_power()
+        _start(run, replica, "--replicaof", *map(str, primary.client_endpoint))
+        require(run, lambda: not replica.call("DBSIZE"), f"{replica} keeps its own key")
 
 
 @drill(_is_cheap)
