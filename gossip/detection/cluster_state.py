@@ -43,13 +43,13 @@ class Health:
         self.ok = False
         self.reason = "starting"
         self.is_isolated = False
-        """Whether the unreachable voters could form a majority."""
+        """Whether the unreachable voters could form a majority, or the cluster has gone on without this primary."""
         self.may_be_replaced = False
         """Whether this is a primary that one of its replicas may have replaced, or may have to replace."""
         self.is_catching_up = False
         """Whether this node has been away, and has yet to fetch a later catalog."""
         self._was_away = not confirmed
-        self._disowned_at_ms = NEVER
+        self._disowned_until_ms = NEVER
         self._convergence = None if confirmed else start_check()
         """The pending confirmation, if any."""
 
@@ -71,11 +71,14 @@ class Health:
         self._convergence, self._was_away = self._start_check(), True
 
     def on_disowned(self, member: ClusterNode) -> None:
-        """Handle a member's reply that it has removed this node. Half of the voters are then no longer a quorum."""
-        # 1. Half of the voters are down, and the operator forgets them. 2. The rest elects their successors.
-        # 3. They return together. Among themselves they are half of the voters that they know, which is a quorum.
-        self._clock.mark_dirty()
-        member.disagreed_at_ms = self._disowned_at_ms = self._clock.now_ms
+        """Handle a member's reply that it has removed this node, and that every slot has another owner."""
+        # 1. Half or more of the voters are down, and the operator forgets them. 2. The others take over their slots.
+        # 3. They return together, and are a quorum of the members that they know.
+        if self._myself.owned:
+            if self._clock.now_ms >= self._disowned_until_ms:
+                self._outbox.log("warning", f"{member.label} has removed this node, and its slots have other owners.")
+            self._disowned_until_ms = self._clock.now_ms + self._config.report_window_ms
+            self._clock.mark_dirty()
 
     def on_confirmed(self) -> None:
         """Mark this node as confirmed. A learner becomes a voter."""
@@ -103,9 +106,8 @@ class Health:
     def check_quorum(self) -> bool:
         """Update `is_isolated`, and return whether a pending confirmation has found its majority. O(suspects)."""
         voters, learners = self._unreachable()
-        is_disowned = self._clock.now_ms - self._disowned_at_ms < self._config.report_window_ms
-        needed = self._view.blocking_quorum(learners + int(is_disowned))
-        self.is_isolated = voters > 0 and len(self._view.voter_ids()) - voters < needed
+        self.is_isolated = voters > 0 and len(self._view.voter_ids()) - voters < self._view.blocking_quorum(learners)
+        self.is_isolated |= self._clock.now_ms < self._disowned_until_ms and self._myself.owned != 0
         if self.is_isolated:
             self.require_confirmation()
             return False

@@ -125,7 +125,8 @@ class ReplayProtection:
             # A node without peers accepts new members only through MEET.
             only_by_meet = len(self._view.nodes) == 1 or not self._config.tags_prove_membership
             is_removed = self._removals.is_removed(message.sender)
-            if is_removed and message.kind == Kind.PING:  # Silence would let it take this member for dead.
+            if is_removed and message.kind == Kind.PING and not self._view.slot_map.unassigned:
+                # Its slots have other owners. Silence would let it take this member for dead, and go on serving.
                 self._outbox.send_bare(source, Kind.CHALLENGE, (message.probe, True))
             if is_removed or (only_by_meet and not has_open_challenge):
                 raise Dropped("unknown_sender")

@@ -353,7 +353,7 @@ class ClusterNode:
     suspected_at_ms: float = NEVER
     """When the current suspicion began."""
     disagreed_at_ms: float = NEVER
-    """When it last answered a probe with another digest, or as a member that has removed this node."""
+    """When it last answered a probe with another digest."""
     busy_at_ms: float = NEVER
     """When it last reported that a slow command keeps it from answering."""
     busy_sequence: tuple[int, int] = (0, 0)
