@@ -150,9 +150,9 @@ class Persistence:
         """Whether the RDB file exists."""
         return bool(self._config.dbfilename) and HOST.exists(self.rdb_path)
 
-    def may_have_saved(self, slots: Iterable[int]) -> bool:
-        """Return whether a restart without a running AOF could load keys of any of these slots."""
-        return bool(self._saved_slots & mask_of(slots))
+    def may_have_saved(self, slots: int) -> bool:
+        """Return whether a restart without a running AOF could load keys of any slot in this bitmap."""
+        return bool(self._saved_slots & slots)
 
     def on_aof_changed(self) -> None:
         """Record that a restart may load the AOF, with keys of any slot, until the next snapshot supersedes it."""

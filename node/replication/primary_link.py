@@ -399,6 +399,9 @@ class PrimaryLink(Owner):
             del unapplied[:applied]
         elif applied < len(data):
             unapplied += data[applied:]
+        if stream.emptied_slots:
+            stream.save_wanted |= self._replication.persistence.may_have_saved(stream.emptied_slots)
+            stream.emptied_slots = 0
         if stream.save_wanted:  # Before the ACK, which reports it.
             stream.save_wanted, append_only = False, self._replication.append_only
             self._replication.persistence.scheduled |= append_only.is_node_persistent and not append_only.is_on

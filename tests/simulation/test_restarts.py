@@ -120,6 +120,22 @@ def test_forgotten_half_of_the_voters_does_not_serve_beside_its_successors(world
             primary.call("SET", "b", "lost")
 
 
+@pytest.mark.parametrize("has_taken_over", [True, False])
+@simulated(topology="cluster", replicas=2)
+def test_forgotten_majority_stops_only_if_its_slots_have_a_new_owner(world: World, has_taken_over: bool) -> None:
+    primary, replica, survivor = world.nodes
+    with world.partition([survivor]):
+        survivor.call("CLUSTER", "FAILOVER", "TAKEOVER")
+        for node in primary, replica:
+            survivor.call("CLUSTER", "FORGET", node.core.myself.id)
+        if not has_taken_over:
+            survivor.call("CLUSTER", "FLUSHSLOTS")
+        world.scheduler.sleep(1)
+    for _ in range(10):
+        world.scheduler.sleep(0.3)
+        assert primary.core.health.ok != has_taken_over
+
+
 def run_lines(world: World, node: Node, script: str) -> None:
     """Send each line as a pipeline of commands that semicolons separate, and let any child finish."""
     for line in script.splitlines():
@@ -159,12 +175,12 @@ def test_leftover_aof_does_not_replace_the_snapshot_of_another_node(world: World
     assert node.call("GET", "b") == b"restored"
 
 
-@pytest.mark.parametrize("leftover", ["SAVE", *LEFTOVERS])
-@pytest.mark.parametrize("way_back", ["MIGRATION IMPORT {slot} {slot}", "ADDSLOTS {slot}", "SETSLOT {slot} NODE {id}"])
-@simulated(topology="cluster", shards=3, replicas=0)
-def test_deleted_key_does_not_return_with_its_slot(world: World, leftover: str, way_back: str) -> None:
-    (node, other, _), slot = world.nodes, key_slot(b"b")
-    run_lines(world, node, f"SET b old\n{leftover}")
+WAYS_BACK = "MIGRATION IMPORT {slot} {slot}", "ADDSLOTS {slot}", "SETSLOT {slot} NODE {id}"
+
+
+def delete_elsewhere(world: World, node: Node, other: Node, way_back: str) -> None:
+    """Move the slot of the key b to another shard, delete the key there, and bring the empty slot back."""
+    slot = key_slot(b"b")
     other.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
     settle(world)
     other.call("DEL", "b")
@@ -173,5 +189,25 @@ def test_deleted_key_does_not_return_with_its_slot(world: World, leftover: str, 
         wait_for(world, lambda: node.core.slot_map.owners[slot] is None)
     node.call("CLUSTER", *way_back.format(slot=slot, id=node.core.myself.id).split())
     settle(world)
+
+
+@pytest.mark.parametrize("leftover", ["SAVE", *LEFTOVERS])
+@pytest.mark.parametrize("way_back", WAYS_BACK)
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_deleted_key_does_not_return_with_its_slot(world: World, leftover: str, way_back: str) -> None:
+    node, other, _ = world.nodes
+    run_lines(world, node, f"SET b old\n{leftover}")
+    delete_elsewhere(world, node, other, way_back)
     restart(world, node)
     assert node.call("GET", "b") is None
+
+
+@pytest.mark.parametrize("way_back", WAYS_BACK)
+@simulated(topology="cluster", shards=2, persistence="rdb")
+def test_deleted_key_does_not_return_from_the_snapshot_of_a_replica(world: World, way_back: str) -> None:
+    (node, replica), (other, _) = world.list_shards()
+    node.call("SET", "b", "old")
+    world.scheduler.sleep(0.5)
+    replica.call("SAVE")
+    delete_elsewhere(world, node, other, way_back)
+    assert b"old" not in replica.machine.disk.read_synced(RDB_FILE)

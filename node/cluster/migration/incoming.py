@@ -165,7 +165,7 @@ class IncomingMigration:
     def _start_save(self) -> Checkpoint:
         migrations = self._migrations
         if not any(map(self._context.keyspace.count_in_slot, self.job.slots)):
-            return migrations.save_empty_slots(self.job.slots) or Checkpoint(is_saved=True)
+            return migrations.save_empty_slots(self.job.slots)
         # Writes are paused during a later SAVE, so that one is for this node only.
         return migrations.checkpoints.request() if self._save_token else migrations.save_shard()
 

@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 
 from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
+from pyredis_cluster.gossip.model import slot_set
 
 from ...execution.acl.user import User
 from ...execution.blocking import Blocking
@@ -350,14 +351,19 @@ class Migrations:
         self.ask_replicas_to_save()
         return None
 
-    def save_empty_slots(self, slots: Sequence[int]) -> Checkpoint | None:
-        """Start saving that arriving slots have no keys here. Return None if the files cannot have any."""
+    def save_empty_slots(self, slots: Sequence[int], *, awaits_replicas: bool = True) -> Checkpoint:
+        """Start saving that arriving slots have no keys, on each node of the shard whose files may have old ones."""
         # 1. A saves a key, and moves its slot to B. 2. B deletes the key, and saves. 3. The slot returns to A.
         # 4. A crashes, loads the key, and takes it for one that it has imported.
-        empty = [slot for slot in slots if not self._keyspace.count_in_slot(slot)]
-        if empty and self.replication.append_only.is_on:
-            return Checkpoint(is_saved=self.replication.append_only.sync())
-        return self.checkpoints.request() if self.replication.persistence.may_have_saved(empty) else None
+        replication, own = self.replication, Checkpoint(is_saved=True)
+        if not (empty := slot_set.mask_of(slot for slot in slots if not self._keyspace.count_in_slot(slot))):
+            return own
+        if replication.append_only.is_on:
+            own.is_saved = replication.append_only.sync()
+        elif replication.persistence.may_have_saved(empty):
+            own = self.checkpoints.request()
+        self.ask_replicas_to_save(slot_set.encode(empty))
+        return self._include_replicas(own) if awaits_replicas else own
 
     def track_moved_keys(self, slot: int, token: bytes) -> None:
         """Remember a source's token for as long as the keys that it sends with MIGRATE cannot have been dropped."""
@@ -383,8 +389,11 @@ class Migrations:
         # 1. This node claims the slots and crashes. 2. A replica takes over, and crashes before it has saved.
         # 3. It returns first, and leads without the keys.
         self.ask_replicas_to_save()
+        return self._include_replicas(self.checkpoints.request())
+
+    def _include_replicas(self, own: Checkpoint) -> Checkpoint:
         checkpoint = Checkpoint()
-        self._shard_saves[checkpoint] = self.checkpoints.request(), self.context.journal.offset
+        self._shard_saves[checkpoint] = own, self.context.journal.offset
         self._end_shard_saves()
         return checkpoint
 
@@ -401,10 +410,10 @@ class Migrations:
         links = self.replication.primary.links.values()
         return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
 
-    def ask_replicas_to_save(self) -> None:
+    def ask_replicas_to_save(self, *args: bytes) -> None:
         """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""
         if self.replication.primary.links:
-            self.context.journal.append_control([b"REPLCONF", b"GETACK", b"*", SAVE])
+            self.context.journal.append_control([b"REPLCONF", b"GETACK", b"*", SAVE, *args])
             self.replication.primary.request_acks()
 
     def _on_checkpoint(self) -> None:

@@ -223,9 +223,9 @@ def _add(server: DataNode, client: Client, args: list[bytes], slots: list[int]) 
     )
 
 
-def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Checkpoint | None:
-    checkpoint = server.migrations.save_empty_slots(slots)
-    if checkpoint is not None and checkpoint.is_saved is None and not client.may_block:
+def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Checkpoint:
+    checkpoint = server.migrations.save_empty_slots(slots, awaits_replicas=client.may_block)
+    if checkpoint.is_saved is None and not client.may_block:
         raise CommandError("This node must first save a snapshot, which cannot happen inside MULTI", "TRYAGAIN")
     return checkpoint
 

@@ -9,6 +9,10 @@ Any replica stops at an internal error, or if a custom module's command fails: i
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+
+from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.errors import Dropped
 
 from ...host.logging import user_data
 from ...native.binding import overridden_in_c
@@ -28,7 +32,8 @@ TRANSACTION_MAX_BYTES = 1 << 32
 """The size limit of a transaction, which is buffered until its EXEC arrives."""
 
 SAVE = b"SAVE"
-"""`REPLCONF GETACK * SAVE` follows keys that have come from another shard."""
+"""`REPLCONF GETACK * SAVE` follows keys that have come from another shard. For slots that arrive without keys, their
+encoded set is a further argument, and only a snapshot that may have old keys of them needs replacing."""
 RECORD = b"RECORD"
 """`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""
 
@@ -75,6 +80,7 @@ class Replayer:
         self.held_bytes = 0
         """The size of the open transaction, including its MULTI."""
         self.save_wanted = False
+        self.emptied_slots = 0
         self.ack_wanted = False
         self.records: list[bytes] = []
         """The member records that have arrived, for the caller to take."""
@@ -214,6 +220,9 @@ class Replayer:
         match args:
             case [_, kind] if kind == SAVE:
                 self.save_wanted = True
+            case [_, kind, value] if kind == SAVE:
+                with suppress(Dropped):
+                    self.emptied_slots |= slot_set.decode(value)
             case [_, kind, value] if kind == EPOCH:
                 self._context.journal.epoch.apply(value)
             case [_, kind, value] if kind == RECORD and not self._context.state.is_loading:
