@@ -19,7 +19,7 @@ from .routing import DOWN
 log = logging.getLogger("pyredis")
 
 _FLUSH_WITHOUT_QUORUM = CommandError(
-    "This master has no quorum, so a replica may be serving its keys. To empty only this node, for example for "
+    "This master has no quorum, so another node may be serving its keys. To empty only this node, as for "
     "CLUSTER RESET, first run CONFIG SET cluster-allow-data-loss yes",
     "CLUSTERDOWN",
 )
@@ -58,7 +58,7 @@ class Fence:
 
     def update(self) -> None:
         """Hold back the pending replies if the core has just lost its confirmation. Call it after each input."""
-        if self._rejects_writes != self._core.health.may_be_replaced:
+        if self._rejects_writes != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
             self._rejects_writes = not self._rejects_writes
             if self._rejects_writes:
                 self._context.admission.add(Admission.FENCE, CHECK_WRITE, self._reject_write)
