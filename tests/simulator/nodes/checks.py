@@ -214,6 +214,7 @@ def find_leak(world: World) -> str | None:
         names = [name for name, _ in node.machine.disk.root.walk() if name.startswith("temp-")]
         leaks = {
             "children": [*process.children],
+            "a scheduled save": node in world.data_nodes and node.data.persistence.scheduled,
             "threads": [name for name, count in threads.items() if count > 1],
             "open files": [path for path in files if not path.endswith(".lock") or files.count(path) > 1][1:],
             "pipes": [type(each).__name__ for each in descriptions if isinstance(each, PipeReader | PipeWriter)][

@@ -51,8 +51,8 @@ KNOWN_FAULTS = {
     "reshard-needs-fast-disks": KnownFault(
         "A slot handoff has fixed timeouts, so on slow machines `reshard` stalls.",
         lambda settings: settings.is_slow_cluster and settings.shards > 1,
-        r"stalled: (the drill reshard fails|.*drills: migrate-slots)",
-        r"Slot migration \w+ to \w+ failed",
+        r"stalled: (the (drill|fault) reshard fails|.*drills: migrate-slots)",
+        r"Slot migration \w+ to \w+ failed|\[\d\d+ epochs were used up meanwhile\]",
     ),
     "catalog-needs-fast-disks": KnownFault(
         "A change of the catalog has a fixed timeout, so on slow machines it fails although all nodes work.",

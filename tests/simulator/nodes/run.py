@@ -35,6 +35,7 @@ SAVE_RATE = 0.5
 """The share of episodes that start with all writes on all disks."""
 FLUSH_RATE = 0.3
 """The share of runs that start with FLUSHALL, which a node then meets again whenever it replays its AOF."""
+FAULT_TIMEOUT_S = 300
 LOG_WAIT_S = 0.2
 MOMENT_S = 0.03
 """The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
@@ -151,8 +152,7 @@ class Run:
 
         world.timeline.note("", f"[episode {episode}: the shards are {world.list_shards()}]")
         with self._load.running():
-            for thread in [world.operator.spawn("fault", partial(self._inject, step)) for step in steps]:
-                thread.join()
+            self._inject_all(steps)
             world.timeline.note("", "[the faults have stopped]")
             self._wait_until("unavailable", checks.find_unrecovered)
         self._wait_until("unavailable", self._repair, 0.2)
@@ -166,6 +166,14 @@ class Run:
         self._read_back(self._history.events[first_event:])
         if self._load.has_index:
             self._wait_until("unavailable", lambda _: self._check_search(rng.choice(world.list_primaries())))
+
+    def _inject_all(self, steps: Iterable[Step]) -> None:
+        world = self._world
+        threads = {step: world.operator.spawn("fault", partial(self._inject, step)) for step in steps}
+        for step, thread in threads.items():
+            with world.requiring_progress(f"the fault {step.fault}"):
+                if not world.scheduler.wait(thread, lambda: thread.is_done, FAULT_TIMEOUT_S):  # noqa: B023
+                    raise OperatorError("it does not end")
 
     def _inject(self, step: Step) -> None:
         world, fault, rng = self._world, FAULTS[step.fault], self._world.create_rng(str(step))

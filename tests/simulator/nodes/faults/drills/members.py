@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from itertools import product
 
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.errors import OperatorError
@@ -11,7 +12,6 @@ from ...settings import Settings
 from ...world import NODES_FILE
 from ..injection import Injection
 from ..membership import count_vacancies
-from ..operations import shut_down
 from ..state_files import put_file, read_file
 from .drill import (
     choose_shard,
@@ -57,14 +57,22 @@ def replicate_a_future_replica(run: Injection) -> None:
 
 @drill(lambda settings: _is_fast_cluster(settings) and not settings.has_neighbor, stops_nodes=True)
 def change_address(run: Injection) -> None:
-    """Restart a member at another address, and then at its own again."""
-    node = run.hit_one(run.world.data_nodes)
-    for address in Address(node.address.host.replace("10.0.0.", "10.0.2."), node.address.port), node.address:
-        for _ in shut_down(run, node):
-            node.move_to(address)
+    """Restart a member at another address, and then at its own again. With hostnames, all may move at once."""
+    world = run.world
+    nodes = (
+        world.data_nodes if world.settings.uses_hostnames and run.rng.random() < 0.5 else [run.choose(world.data_nodes)]
+    )
+    run.hit(*nodes)
+    for old, new in ("10.0.0.", "10.0.2."), ("10.0.2.", "10.0.0."):
+        for node in nodes:
+            node.process.terminate(signal.SIGKILL)
+            node.move_to(Address(node.address.host.replace(old, new), node.address.port))
+        for node in nodes:
+            node.start()
         wait_for_recovery(run)
-        if {each.core.nodes[node.core.myself.id].address for each in run.world.data_nodes} != {node.bus_endpoint}:
-            raise OperatorError(f"a member has the old address of {node}")
+        for node, member in product(nodes, world.data_nodes):
+            if member.core.nodes[node.core.myself.id].address != node.bus_endpoint:
+                raise OperatorError(f"{member} has the old address of {node}")
 
 
 @drill(_is_fast_cluster, stops_nodes=True)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from math import inf
 
 from pyredis_cluster.admin.plan import Address
-from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.errors import NodeUnreachable, OperatorError
 from pyredis_cluster.node.persistence.aof.blocks import MARK
 
 from ...settings import SHORT_TIMES, Settings
@@ -89,6 +89,24 @@ def restart_from_either_file(run: Injection) -> None:
 
 
 @drill(_is_cheap)
+def fail_to_append(run: Injection) -> None:
+    """The AOF stays off if it cannot start. While it cannot be written, no client sees what a restart would undo."""
+    with _scratch_server(run) as node:
+        node.machine.can_fork = False
+        require_rejected(node, "Unable to turn on AOF", "CONFIG", "SET", "appendonly", "yes")
+        node.machine.can_fork = True
+        require(run, lambda: b"aof_enabled:0" in node.call("INFO", "persistence"), "the AOF is on")
+        _send(run, node, "CONFIG SET appendonly yes; INCR key")
+        node.machine.disk.free_bytes = 0
+        with suppress(NodeUnreachable):
+            require_rejected(node, "MISCONF", "INCR", "key")
+        require_rejected(node, "MISCONF", "GET", "key")
+        node.machine.disk.free_bytes = inf
+        require(run, lambda: node.data.append_only.error is None, f"{node} does not recover")
+        require_reply(node, 3, "INCR", "key")
+
+
+@drill(_is_cheap)
 def mix_two_aofs(run: Injection) -> None:
     """A server does not start if one file of its AOF is from another server."""
     with _scratch_server(run, ("appendonly", "yes")) as node, _scratch_server(run, ("appendonly", "yes")) as other:
@@ -155,6 +173,7 @@ def set_copies_aside(run: Injection) -> None:
     """Of the copies that full syncs replace, the largest and the last two stay. A full disk does not stop a cache."""
     with _scratch_server(run) as primary, _scratch_server(run) as replica:
         disk, largest = replica.machine.disk, run.rng.randrange(2)
+        _send(run, primary, f"REPLICAOF {replica.address.host} 1; REPLICAOF NO ONE")  # It now has a previous history.
         for number in range(5):
             disk.free_bytes = inf if number < 4 else 0
             value = run.rng.randbytes(500 if number == largest else 1).hex()

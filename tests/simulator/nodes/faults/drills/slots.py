@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
+from functools import partial
 
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slot_set import mask_of, slots_of
 from pyredis_cluster.gossip.ownership.voting import VOTE_HOLD_MS
 from pyredis_cluster.node.cluster.migration.job import Job, JobState
+from pyredis_cluster.node.cluster.migration.outgoing import HANDOFF_TIMEOUT_MS
 
 from ...datagrams import drop_kinds
 from ...settings import Settings
@@ -67,6 +69,12 @@ def _delay_handoffs(run: Injection) -> AbstractContextManager[None]:
     return run.world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST]))
 
 
+def _move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
+    """Just after an election, a node rejects CLUSTER SETSLOT NODE and asks the operator to try again later."""
+    require(run, lambda: target.core.now_ms - target.core.myself.contested_at_ms > VOTE_HOLD_MS, "a vote goes on")
+    move_keys(run, source, target, slot)
+
+
 def _move(run: Injection, start: Callable[[Node, Node, int], object]) -> None:
     """Move a slot, unless a client ends that with a flush."""
     if not run.load.wipes_databases:
@@ -108,7 +116,7 @@ def reshard(run: Injection) -> None:
 
 @drill(lambda settings: settings.shards > 1 and not settings.is_sync)
 def migrate_keys(run: Injection) -> None:
-    _move(run, lambda *move: move_keys(run, *move))
+    _move(run, lambda *move: _move_keys(run, *move))
 
 
 @drill(_has_fast_shards)
@@ -140,8 +148,25 @@ def migrate_concurrently(run: Injection) -> None:
     """Run several jobs at once. One may leave the slots so fragmented that the records travel as deltas."""
     source, target, slot = choose_move(run)
     unused = _list_unused_slots(run, source)[::2]
-    groups = [slot], unused[:1], unused[1 : run.rng.choice([2, 2, FRAGMENTS])]
+    groups = [slot, *unused[:1]], unused[1:2], unused[2 : run.rng.choice([3, 3, FRAGMENTS])]
     _require_outcome(run, [_start_job(source, target, *slots) for slots in groups if slots], JobState.SUCCESS)
+
+
+@drill(_has_fast_shards)
+def delay_the_request_to_claim(run: Injection) -> None:
+    """The source gives up in time and serves the slot again. The target must not claim it when the request arrives."""
+    world, (source, target, slot) = run.world, choose_move(run)
+    with ExitStack() as stack:
+        with _delay_handoffs(run):
+            job = _start_job(source, target, slot)
+        stall = partial(stack.enter_context, world.stall_streams([source], [target]))
+        source.interrupt_when(lambda: job.state is JobState.HANDOFF, stall)
+        require(run, lambda: job.state.is_final, "the job does not end")
+        source.process.before_output = None
+        source.call("INCR", f"drill:{{{run.load.tag_of(slot)}}}")
+    if job.paused_ms > 2 * HANDOFF_TIMEOUT_MS:
+        raise OperatorError(f"{source} has paused its writes for {job.paused_ms} ms")
+    _require_outcome(run, [job], JobState.FAILED)
 
 
 @drill(_has_fast_shards)
@@ -217,5 +242,4 @@ def fail_over_with_an_open_slot(run: Injection) -> None:
     require_rejected(source, f":{target.address.port}", "GET", f"missing:{{{run.load.tag_of(slot)}}}")
     if target.core.slot_map.importing.get(slot) is not target.core.nodes[source.core.myself.id]:
         raise OperatorError(f"{target} does not import slot {slot} from {source}")
-    run.world.scheduler.sleep(VOTE_HOLD_MS / 1000)
-    move_keys(run, source, target, slot)
+    _move_keys(run, source, target, slot)
