@@ -741,7 +741,7 @@ def test_winner_of_a_takeover_restarts_before_the_loser_has_synced(stage: Stage)
 @trio(
     {
         "counting only replies that agree": in_core(
-            "detection.convergence:ConvergenceCheck.is_reached", "if agreeing <", "if in_reach <"
+            "detection.detector:Detector.on_pong", "message.digest == self._view.digest", "True"
         )
     },
     is_sync=False,

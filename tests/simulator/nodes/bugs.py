@@ -209,6 +209,12 @@ BUGS = {
         "migrate-keys migrate-slots",
     ),
     # Recovery
+    "uninformed-primary-serves": Bug(
+        "gossip.detection.detector:Detector.on_pong",
+        "message.digest == self._view.digest",
+        "True",
+        lambda settings: settings.is_cluster and settings.replicas and not settings.is_sync,
+    ),
     "checksum-ignored": Bug(
         "persistence.aof.blocks:BlockReader.read_blocks",
         "self._buffer_offset, crc32)",

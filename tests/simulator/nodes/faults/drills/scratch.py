@@ -42,9 +42,14 @@ def _scratch_server(run: Injection, *directives: tuple[str, object]) -> Iterator
 
 
 def _start(run: Injection, node: Node, *arguments: str) -> None:
+    def has_started() -> bool:
+        with suppress(OperatorError):
+            node.call("PING")  # A client may arrive in the middle of the load.
+        return node.is_ready or not node.is_running
+
     node.arguments = [*arguments]
     node.start()
-    require(run, lambda: node.is_ready or not node.is_running, f"{node} does not start", with_load=False)
+    require(run, has_started, f"{node} does not start", with_load=False)
 
 
 def _send(run: Injection, node: Node, commands: str) -> None:
@@ -71,7 +76,8 @@ def restart_from_either_file(run: Injection) -> None:
     """A restart loads the last state that has reached any file, whatever `appendonly` says."""
     rng, saved, is_on, has_aof = run.rng, None, False, False
     has_save_points = rng.random() < 0.5
-    with _scratch_server(run, *[("save", "3600 1")] * has_save_points, ("rdb-key-save-delay", 20_000)) as node:
+    delays = ("rdb-key-save-delay", 20_000), ("key-load-delay", 5000)
+    with _scratch_server(run, *[("save", "3600 1")] * has_save_points, *delays) as node:
         for _ in range(RESTARTS):
             actions = ["PING", "SAVE", "BGSAVE", "BGREWRITEAOF", "switch", "switch", "FLUSHALL", "BGSAVE; FLUSHALL"]
             for action in rng.choices(actions, k=rng.randint(1, 3)):
