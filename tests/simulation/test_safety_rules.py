@@ -264,7 +264,10 @@ def test_leader_is_erased_before_its_epoch_reaches_a_replica(stage: Stage) -> No
     stage.add_witnesses(3, at=a)
     for node in (c, d):
         node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    stage.set_requests("none", a)
+    stage.sleep(0.05)
     stage.stall(b)
+    stage.set_requests("writes", a)
     stage.sleep(0.05)  # Only c and d get the last write.
     stage.set_requests("none", a, b, c, d)
     stage.stall(c, d)
@@ -539,6 +542,7 @@ def test_old_primary_has_the_only_copy_and_hears_of_its_successor_first(stage: S
     stage.kill(a)
     stage.wait_for(lambda: is_leader(c))
     stage.migrate(c, b, stage.slot + 1)
+    stage.wait_for(lambda: b.data.cluster.owns_all([stage.slot + 1]))
     stage.sleep(0.2)
     stage.kill(c)
     stage.replace_data(c)

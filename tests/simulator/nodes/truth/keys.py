@@ -59,6 +59,12 @@ class Keys:
             if shard in (owner, self._list_writes(key)[-1].shard):
                 self._add(key, _Write(entry, shard))
 
+    def check_purges(self, leader: Copy, versions: list[Version]) -> None:
+        """Check what a new leader has deleted while another node owned its slots, before a write can hide that."""
+        for key in (key for each in versions if each.is_move and not each.is_write for key in each.changes):
+            if leader.answers_for(key.slot) and not self._is_allowed(key, _select(leader, key.slot).get(key)):
+                self._fail("wrong-data", f"{leader} leads without {key}, which it has purged")
+
     def _add(self, key: Key, write: _Write) -> None:
         self._slots[key.slot].setdefault(key, [_Write(None)]).append(write)
 

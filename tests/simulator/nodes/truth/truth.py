@@ -290,6 +290,8 @@ class Truth:
         is_own_work = all(each.writer == leader.node.name and each.time_s > head.time_s for each in version.since(kept))
         if kept is not head or not is_own_work:
             self._keys.on_rewind(shard, compare(head.content, version.content))
+        else:
+            self._keys.check_purges(leader, version.since(kept))
         history.move_to(version)
         self.has_rewound = True
 
