@@ -72,7 +72,8 @@ def chain_replicas(run: Injection) -> None:
 def stray_primary(run: Injection) -> Steps:
     """Promote a replica by hand, perhaps with a replica of its own, and write to it. Then disturb the real primary."""
     world, rng = run.world, run.rng
-    stray = run.hit_one(world.list_replicas())
+    # A leader is a replica only while it hands over. To promote it then would lift its fence, and not make a stray.
+    stray = run.hit_one([node for node in world.list_replicas() if not run.truth.is_leader(node)])
     others = [each for each in world.list_replicas() if each is not stray]
     if others and rng.random() < 0.7:
         _follow(rng.choice(others), stray)

@@ -218,6 +218,9 @@ class Truth:
 
     # Leaders
 
+    def is_leader(self, node: Node) -> bool:
+        return any(shard.leader and shard.leader.node is node for shard in self._shards.values())
+
     def _observe_role(self, copy: Copy) -> None:
         data = copy.data
         if (shard := self._shards[self.rules.find_shard_id(data)]) is not copy.shard:

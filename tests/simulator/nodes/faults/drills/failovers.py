@@ -41,6 +41,7 @@ def fail_over(run: Injection) -> None:
     else:
         run.hit_one(replicas).call("CLUSTER", "FAILOVER")
     require(run, lambda: primary.data.state.is_replica, f"{primary} stays the primary")
+    require(run, lambda: not any(each.monitor.failover for each in world.sentinels), "the failover does not end")
     require_partial_syncs(run, first_line)
 
 
