@@ -42,7 +42,7 @@ def test_fixed_seeds_pass() -> None:
 
 @pytest.mark.system
 def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
-    traces = find_traces(simulate("20-29"))
+    traces = find_traces(simulate("20-29", "--jobs=2"))
     assert len({*traces.values()}) == 10
     again = find_traces(simulate("27,25,20", "--timeline"))
     assert len(again) == 3

@@ -156,6 +156,7 @@ def test_home_that_was_flushed_does_not_take_another_shards_copy() -> None:
         other.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")  # It cannot offer its copy.
         home.kill()
         home.restart()
+        wait_until(lambda: "cluster_state:ok" in str(home.call("CLUSTER", "INFO")), "it has won an epoch")
         home.call("FLUSHALL")
         other.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
         assert [node.call("TALLY.LIST") for node in cluster.nodes] == [[], []]
