@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
+from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ..cluster.cluster import Cluster
 from ..execution.blocking import Blocking
@@ -34,9 +35,20 @@ REDIRECT_GRACE_MS = 200
 
 
 class _Phase(enum.Enum):
+    IDLE = "no shutdown is waiting"
     FAILOVER = "writes are paused, and a replica has been asked to take over"
     REDIRECTING = "a replica has taken over"
     CATCH_UP = "writes are paused until the replicas have them all, or this replica is ready to leave"
+
+
+_TRANSITIONS = Transitions(
+    {
+        _Phase.IDLE: {_Phase.FAILOVER, _Phase.CATCH_UP},
+        _Phase.FAILOVER: {_Phase.REDIRECTING, _Phase.CATCH_UP, _Phase.IDLE},
+        _Phase.REDIRECTING: {_Phase.CATCH_UP, _Phase.IDLE},
+        _Phase.CATCH_UP: {_Phase.IDLE},
+    }
+)
 
 
 class ShutdownOptions(Options):
@@ -67,7 +79,7 @@ class Shutdown:
 
     def __post_init__(self) -> None:
         self._options: ShutdownOptions | None = None
-        self._phase = _Phase.CATCH_UP
+        self._phase = _Phase.IDLE
         self.deadline_ms = 0
         """The deadline of the current phase, on `Clock.monotonic_ms`."""
         self.is_clean = False
@@ -91,7 +103,12 @@ class Shutdown:
 
     def _enter(self, phase: _Phase, timeout_ms: int) -> None:
         self.context.clock.update_if_stale()  # The caller may be a signal handler, or have waited for the disk.
-        self._phase, self.deadline_ms = phase, self.context.clock.monotonic_ms + timeout_ms
+        self._phase = _TRANSITIONS.move(self._phase, phase)
+        self.deadline_ms = self.context.clock.monotonic_ms + timeout_ms
+
+    def _become_idle(self) -> None:
+        self._phase = _TRANSITIONS.move(self._phase, _Phase.IDLE)
+        self._options, self.context.state.is_shutting_down = None, False
 
     def _ask_replica_to_take_over(self) -> bool:
         # A replica without a link counts too: it may be reconnecting, or have won and not announced it yet.
@@ -99,7 +116,7 @@ class Shutdown:
 
     def on_demotion(self) -> None:
         """Redirect the paused clients, if this node was waiting for a replica to take over."""
-        if self._options is not None and self._phase is _Phase.FAILOVER:
+        if self._phase is _Phase.FAILOVER:
             self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
             self.blocking.unpause(PausePurpose.SHUTDOWN)
 
@@ -108,9 +125,9 @@ class Shutdown:
         timeout_ms = self.context.config.shutdown_timeout * 1000
         if self.cluster is not None and self.cluster.is_awaited_by_primary() and self._save_cluster_config():
             self._announce_stop(is_stopped=True)
+        self._enter(_Phase.CATCH_UP, timeout_ms)
         if options.now or not timeout_ms or self._is_ready():
             return self._finish(options)
-        self._enter(_Phase.CATCH_UP, timeout_ms)
         self.replication.primary.request_acks()
         log.info("Waiting for replicas before shutting down.")
         return True
@@ -131,7 +148,7 @@ class Shutdown:
         return True
 
     def _cancel(self) -> None:
-        self._options, self.context.state.is_shutting_down = None, False
+        self._become_idle()
         if self.cluster is not None:
             self.cluster.set_shutting_down(is_shutting_down=False)
         self._announce_stop(is_stopped=False)
@@ -197,7 +214,7 @@ class Shutdown:
             log.warning("Errors trying to shut down the server. Check the logs for more information.")
             self._cancel()
             return False
-        self._options, self.context.state.is_shutting_down = None, False
+        self._become_idle()
         self.stop(0)
         return True
 
