@@ -7,6 +7,7 @@ import re
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -18,6 +19,7 @@ from pyredis_cluster.node.cluster.nodes_file import DAMAGE_REMEDY
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.host.files import sync_path, write_atomically
 from pyredis_cluster.node.persistence.aof import inventory
+from pyredis_cluster.node.persistence.aof.directory import PART_SUFFIX
 from pyredis_cluster.node.persistence.aof.manifest import BASE, FileEntry
 from pyredis_cluster.node.persistence.lock import FileInUseError, FileLock
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
@@ -31,7 +33,10 @@ from .offline import ReadOnlyAof, open_node
 from .restore import check_files
 from .storage import is_backup
 
-_AOF_FILE = re.compile(r"(.*)\.(manifest|inventory|\d+\.incr\.aof)")
+_AOF_PART = re.compile(rf"(.*){PART_SUFFIX}")
+_UNUSED = re.compile(r"(set-aside|before-repair|moved-keys)-.*|temp-(\d+[-.].*|rewriteaof-.*|.*\.incr)|.*\.lock")
+"""The names of what no node loads."""
+_HEAD_BYTES = 256
 
 
 @dataclass(frozen=True)
@@ -66,14 +71,32 @@ def inspect_path(path: Path, modules: Sequence[str] = ()) -> Iterator[Finding]:
 
 
 def _list_files(directory: Path) -> list[Path]:
-    matches = (_AOF_FILE.fullmatch(str(each)) for pattern in ("*", "*/*") for each in directory.glob(pattern))
-    manifests = sorted({Path(f"{match[1]}.manifest") for match in matches if match})
-    patterns = ("nodes*.conf", f"*{store.SUFFIX}", "*.rdb", "*.aof")
-    others = [each for pattern in patterns for each in sorted(directory.glob(pattern))]
-    skipped = ("set-aside-", "before-repair-", "temp-")
-    parts = tuple(each.stem for each in manifests if each.parent == directory)
-    found = [each for each in others if not each.name.startswith(parts)] + manifests
-    return [each for each in found if not str(each.relative_to(directory)).startswith(skipped)]
+    paths = [each for each in sorted(directory.iterdir()) if not _UNUSED.fullmatch(each.name)]
+    paths += [each for parent in paths for each in parent.glob("*") if not _UNUSED.fullmatch(each.name)]
+    aofs = {each: Path(match[1]) for each in paths if (match := _AOF_PART.fullmatch(str(each)))}
+    names = {name for part, name in aofs.items() if ".base" not in part.suffixes[-2:]}  # A base is usable by itself.
+    others = [each for each in paths if each.parent == directory and aofs.get(each, each) not in names]
+    return [*filter(_identify, filter(Path.is_file, others)), *sorted(Path(f"{name}.manifest") for name in names)]
+
+
+def _identify(path: Path) -> str:
+    """Return the usual suffix for this kind of file, or "" if it is not a node's.
+
+    A node's files can have any names, and damage can hit their first bytes. So this uses the content, then the lock
+    that a node leaves beside a file, and then the name.
+    """
+    head, lock = b"", Path(f"{path}.lock")
+    with suppress(OSError), path.open("rb") as file:
+        head = file.read(_HEAD_BYTES)
+    if re.match(rb"(REDIS|VALKEY)\d{3}", head) or b"\xfa\x0aredis-bits" in head:
+        return ".aof" if path.suffix == ".aof" else ".rdb"
+    if re.match(rb"[0-9a-f]{40} \S*:\d+@", head):
+        return ".conf"
+    if re.match(rb"#(TS|CRC):|\*\d+\r\n\$", head):
+        return ".aof"
+    if lock.is_file() and path.suffix not in (".manifest", ".aof"):
+        return ".conf" if lock.stat().st_size or path.suffix == ".conf" else ".rdb"  # See `NodesFile`.
+    return path.suffix if path.match("nodes*.conf") or path.suffix in (".rdb", ".aof", store.SUFFIX) else ""
 
 
 def _inspect_backup(directory: Path, modules: Sequence[str]) -> Iterator[Finding]:
@@ -89,13 +112,14 @@ def _inspect_backup(directory: Path, modules: Sequence[str]) -> Iterator[Finding
 
 
 def _inspect_file(path: Path, modules: Sequence[str]) -> Finding:
+    kind = _identify(path) or path.suffix
     try:
-        if path.suffix == ".conf":
+        if kind == ".conf":
             return _inspect_nodes_conf(path)
-        if path.suffix == store.SUFFIX:
+        if kind == store.SUFFIX:
             return _inspect_catalog(path)
         with open_node(modules) as node:
-            return (_inspect_aof if path.suffix in (".manifest", ".aof") else _inspect_rdb)(node, path)
+            return (_inspect_aof if kind in (".manifest", ".aof") else _inspect_rdb)(node, path)
     except (ConfigFileError, LoadError, NewerConfig, OSError) as error:
         raise OperatorError(f"cannot inspect {path}: {error}") from error
 
@@ -184,7 +208,8 @@ def apply_repair(path: Path, repair: Repair) -> Path:
     """Repair the file or AOF at `path`, and return the directory with the originals. Raises OperatorError."""
     lock = FileLock("")
     try:
-        if path.suffix == ".aof" and any(path.parent.glob("*.manifest")):
+        name = match[1] if (match := _AOF_PART.fullmatch(str(path))) else path
+        if path.suffix != ".manifest" and Path(f"{name}.manifest").exists():
             raise OperatorError(f"{path} is a part of an AOF. Name its directory instead.")
         lock.acquire(path)
         originals = Path(tempfile.mkdtemp(prefix="before-repair-", dir=path.parent))

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
+import re
 import stat
 from collections.abc import Iterable
 from pathlib import PurePath
@@ -29,6 +31,15 @@ class TrackedPath:
             if self._directory is not None and os.path.samestat(self._directory, HOST.stat(os.curdir)):
                 self._absolute = HOST.absolute(self._given)
         return self._absolute
+
+
+def list_matching(directory: PurePath, pattern: str) -> list[PurePath]:
+    """Return the entries whose whole name matches a regular expression, sorted.
+
+    Nodes may share a directory, so a prefix or a suffix does not show whose file it is.
+    """
+    paths = map(PurePath, HOST.glob(f"{glob.escape(str(directory))}/*", include_hidden=True))
+    return sorted(path for path in paths if re.fullmatch(pattern, path.name))
 
 
 def temporary_rdb_path(pid: int) -> PurePath:

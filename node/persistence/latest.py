@@ -52,7 +52,7 @@ def are_related(files: AofFiles, rdb_path: PurePath) -> bool:
     if _read_aux(files.path(files.manifest.files[0])).get(RDB_NAME_AUX, bytes(rdb_path)) != bytes(rdb_path):
         return False
     mark = _read_aux(rdb_path).get(_POSITION_AUX)
-    return mark is None or mark.endswith(b" " + bytes(files.manifest_path))
+    return mark is None or mark.split(b" ", 4)[-1] == bytes(files.manifest_path)
 
 
 def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:

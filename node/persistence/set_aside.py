@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import glob
 import logging
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
 from typing import Final
 
-from ..host.files import sync_path, temporary_rdb_path, write_snapshot_file
+from ..host.files import list_matching, sync_path, temporary_rdb_path, write_snapshot_file
 from ..host.system import HOST
 from .fork import Child
 from .snapshots import Persistence
@@ -18,6 +18,8 @@ from .snapshots import Persistence
 log = logging.getLogger("pyredis")
 
 FILES_MAX: Final = 3
+_LABEL: Final = r"[^-]*-\d+"
+"""A label has exactly two fields, so that a copy of `b-dump.rdb` cannot pass for a copy of `dump.rdb`."""
 
 
 class SetAsideFiles:
@@ -30,7 +32,7 @@ class SetAsideFiles:
         self._has_child_failed = False
         self.error = ""
         """Why the last snapshot could not be saved, if so."""
-        found = (HOST.absolute(name) for name in HOST.glob("set-aside-*") if name.endswith(rdb_path.name))
+        found = list_matching(rdb_path.parent, f"set-aside-{_LABEL}-{re.escape(rdb_path.name)}")
         self._paths = sorted(filter(HOST.exists, found), key=lambda path: HOST.stat(path).st_mtime)
 
     def paths(self) -> list[PurePath]:
@@ -112,5 +114,5 @@ def _measure(path: PurePath) -> int:
     with suppress(OSError):
         if HOST.is_file(path):
             return HOST.stat(path).st_size
-        return sum(_measure(PurePath(name)) for name in HOST.glob(f"{glob.escape(str(path))}/*"))
+        return sum(map(_measure, list_matching(path, ".*")))
     return 0

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,7 +19,7 @@ from functools import partial
 from pathlib import PurePath
 
 from ...config.config import Config
-from ...host.files import sync_path, write_all
+from ...host.files import list_matching, sync_path, write_all
 from ...host.system import HOST
 from ...modules.services import Shards
 from ...networking.reactor import Reactor
@@ -56,7 +57,7 @@ class MovedKeys:
         self._is_persistent = is_persistent
         self._suffix = f"-{config.dbfilename}.resp"
         self._moves: dict[tuple[int, str], _Move] = {}
-        self._kept = sorted(HOST.absolute(name) for name in HOST.glob("moved-keys-*") if name.endswith(self._suffix))
+        self._kept = list_matching(PurePath(HOST.getcwd()), rf"moved-keys-\d+-[0-9a-f]+{re.escape(self._suffix)}")
 
     def kept_paths(self) -> list[PurePath]:
         """Return the files of unconfirmed moves that the operator has not removed."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import glob
 import logging
+import re
 from pathlib import PurePath
 from typing import Final
 
 from ...config.config import Config
-from ...host.files import sync_path, write_atomically
+from ...host.files import list_matching, sync_path, write_atomically
 from ...host.system import HOST
 from ...storage.codecs.errors import DamageError, LoadError
 from ..lock import FileLock
@@ -20,6 +20,8 @@ log = logging.getLogger("pyredis")
 
 ID_MARK: Final = b"#AOF-ID:"
 ID_AUX: Final = b"pyredis-aof-id"
+PART_SUFFIX: Final = r"\.(\d+\.base\.(rdb|aof)|\d+\.incr\.aof|inventory|synced|manifest)"
+"""The pattern for what follows `appendfilename` in the names of an AOF's files."""
 
 
 class AofFiles:
@@ -85,8 +87,8 @@ class AofFiles:
             raise DamageError(path, 0, error.reason) from None
         if self._config.appendonly and not self.manifest.files and not HOST.is_file(self._config.dbfilename):
             # A crash during the first start can leave an empty base and an empty incremental file.
-            orphans = [each for each in self.list_paths() if ".incr." in each.name]
-            if any(HOST.stat(each).st_size or ".1.incr." not in each.name for each in orphans):
+            orphans = [each for each in self.list_paths() if each.name.endswith(".incr.aof")]
+            if any(HOST.stat(each).st_size or not each.name.endswith(".1.incr.aof") for each in orphans):
                 raise DamageError(path, 0, "it is missing, but the AOF's other files exist")
         if upgrade:
             self._upgrade()
@@ -143,9 +145,8 @@ class AofFiles:
 
     def list_paths(self) -> list[PurePath]:
         """Return all files of this AOF, whatever the manifest says. That comes last."""
-        patterns = ["", ".*.base.*", ".*.incr.aof", ".inventory", ".manifest"]
-        prefix = glob.escape(str(self.directory / self.name))
-        return [PurePath(name) for pattern in patterns for name in HOST.glob(prefix + pattern)]
+        paths = list_matching(self.directory, f"{re.escape(self.name)}({PART_SUFFIX})?")
+        return sorted(paths, key=lambda path: path == self.manifest_path)
 
     def delete_history(self) -> None:
         """Delete the files that a rewrite has made obsolete. Raises OSError."""

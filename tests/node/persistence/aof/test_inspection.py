@@ -92,3 +92,17 @@ def test_files_of_a_running_cluster_and_its_backup(tmp_path: Path, monkeypatch: 
         assert "Stop its node first" in fail("inspect", directory, "--repair", "--yes")
     finally:
         succeed("destroy", "--yes")
+
+
+@pytest.mark.parametrize("name", ["snapshot", "dump.db", "temp-data.rdb", "appendonly.aof-dump", ".dump"])
+@pytest.mark.parametrize("damage", ["end", "magic", "everything"])
+def test_damaged_snapshot_is_found_under_any_name(start: Start, name: str, damage: str) -> None:
+    write(node := start(dbfilename=name, appenddirname="."), "SET", "a", 1)
+    node.ask("SAVE")
+    Path("redis.conf").write_text("port 1\n")
+    assert f"{name}: 1 key" in succeed("inspect", ".")
+    data = Path(name).read_bytes()
+    Path(name).write_bytes({"end": data[:-12], "magic": b"X" + data[1:], "everything": bytes(len(data))}[damage])
+    if damage != "everything":
+        Path(f"{name}.lock").unlink()
+    assert "is damaged" in fail("inspect", ".")

@@ -341,7 +341,7 @@ class Process(Host, Waitable):
         with suppress(OSError if ignore_errors else FileNotFoundError):
             self.unlink(path)
 
-    def glob(self, pattern: str) -> list[str]:
+    def glob(self, pattern: str, *, include_hidden: bool = True) -> list[str]:
         directory, base = self._disk.split(self._resolve(pattern))
         return [pattern.removesuffix(base) + name for name in directory.entries if fnmatchcase(name, base)]
 
