@@ -194,7 +194,7 @@ def _copy_files(directory: Path) -> Iterator[Path]:
         )
     (manifest,) = manifests
     with tempfile.TemporaryDirectory() as copy:
-        for path in filter(Path.exists, [Path(inventory.locate(manifest))]):
+        for path in filter(Path.exists, map(manifest.with_suffix, inventory.SUFFIXES)):
             shutil.copy(path, copy)
         files = Manifest.parse(Path(shutil.copy(manifest, copy)).read_bytes()).files
         if not files:

@@ -13,6 +13,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 from tests.simulator.nodes.checks import check_copies
 from tests.simulator.nodes.faults.machines import list_files_in_use
 from tests.simulator.nodes.faults.state_files import AOF_DIRECTORY, put_file, read_file
+from tests.simulator.nodes.machine.disk import PAGE_BYTES
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
@@ -183,3 +184,21 @@ def test_replica_rejects_a_part_of_the_aof_of_its_primary(world: World, kind: in
     assert world.timeline.wait_for_line("is damaged", 1)
     settle(world)
     assert replica.call("GET", "counter") == b"3"
+
+
+@pytest.mark.parametrize("page", [0, 1], ids=["first", "middle"])
+@simulated(topology="standalone", replicas=0, persistence="no")
+def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page: int) -> None:
+    [node] = world.nodes
+    node.call("SET", "synced", 1)
+    node.call("BGREWRITEAOF")
+    world.scheduler.sleep(1)
+    node.machine.disk.sync_all()
+    node.call("SET", "unsynced", "x" * 3 * PAGE_BYTES)
+    [file] = (file for name, file in node.machine.disk.root.walk() if name.endswith("incr.aof"))
+    file.lose_page(page * PAGE_BYTES, PAGE_BYTES)
+    node.machine.disk.sync_all()
+    node.machine.cut_power()
+    node.start()
+    settle(world)
+    assert node.call("MGET", "synced", "unsynced") == [b"1", None]

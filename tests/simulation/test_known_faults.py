@@ -17,7 +17,6 @@ from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, r
 from tests.simulator.nodes.faults.membership import add
 from tests.simulator.nodes.faults.state_files import CATALOG_FILE, put_file
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
-from tests.simulator.nodes.machine.disk import PAGE_BYTES
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.world import Node, World
@@ -49,25 +48,6 @@ def known(name: str, symptom: str) -> Callable[[Test], Test]:
         return pytest.mark.xfail(reason=reason, raises=ExpectedFailureError, strict=True)(run)
 
     return decorate
-
-
-@known("lost-page-counts-as-damage", "incr.aof is damaged")
-@pytest.mark.parametrize("page", [0, 1], ids=["first", "middle"])
-@simulated(topology="standalone", replicas=0, persistence="no")
-def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page: int) -> None:
-    [node] = world.nodes
-    node.call("SET", "synced", 1)
-    node.call("BGREWRITEAOF")
-    world.scheduler.sleep(1)
-    node.machine.disk.sync_all()
-    node.call("SET", "unsynced", "x" * 3 * PAGE_BYTES)
-    [file] = (file for name, file in node.machine.disk.root.walk() if name.endswith("incr.aof"))
-    file.lose_page(page * PAGE_BYTES, PAGE_BYTES)
-    node.machine.disk.sync_all()
-    node.machine.cut_power()
-    node.start()
-    settle(world)
-    assert node.call("MGET", "synced", "unsynced") == [b"1", None]
 
 
 slow_cluster = simulated(topology="cluster", shards=2, replicas=1, slow_s=1.0)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from typing import BinaryIO, Final
 from zlib import crc32
 
@@ -23,6 +23,9 @@ _HEADER: Final = re.compile(MARK + rb"([0-9a-f]{1,12}):\1:([0-9a-f]{1,12}):([0-9
 _HEADER_START: Final = re.compile(MARK + rb"[0-9a-f:]{0,47}\r?")
 _HEADER_MAX_BYTES: Final = 54
 _HEADER_REMAINS: Final = re.compile(rb":[0-9a-f]+:[0-9a-f]{8}$|[^ -~]")
+_PAGE_MIN_BYTES: Final = 64
+"""A power cut loses aligned multiples of this size."""
+_HOLE_IN_ANNOTATIONS: Final = re.compile(rb"(?:#TS:\d+\r\n)*(?:#[\w:]*\r?)?(\0+)")
 
 
 def encode_header(chunks: Iterable[bytes], offset: int, unsynced_bytes: int) -> bytes:
@@ -38,12 +41,18 @@ def is_damaged_header(annotation: bytes) -> bool:
 
 
 class BlockReader:
-    """Reads a file from `offset`, which is then that of the first byte not returned. Zeros at its end are left out."""
+    """Reads a file from `offset`, which is then that of the first byte not returned. Zeros at its end are left out.
 
-    def __init__(self, file: BinaryIO, offset: int) -> None:
+    Args:
+        synced_size: How much of the file is known to have been synced, or None if no node is known to append to it.
+    """
+
+    def __init__(self, file: BinaryIO, offset: int, synced_size: int | None) -> None:
         self.offset = offset
         self._file = file
-        self._has_blocks = False
+        self.synced_size = synced_size or 0
+        self._next_write = synced_size
+        """Where a node would have appended: after the last valid block, or after what was synced."""
         self._buffer, self._buffer_offset = b"", offset
         self.size = self.end = file.seek(0, os.SEEK_END)
         while self.end > offset:
@@ -55,8 +64,7 @@ class BlockReader:
     def _buffer_next(self, size: int) -> int:
         """Get the next `size` bytes into the buffer, as far as they exist, and return their index."""
         if min(self.end, self.offset + size) > self._buffer_offset + len(self._buffer):
-            self._buffer_offset = self._file.seek(self.offset)
-            self._buffer = self._file.read(min(max(size, READ_BYTES), self.end - self.offset))
+            self._buffer_offset, self._buffer = self.offset, self._read_at(self.offset, max(size, READ_BYTES))
         return self.offset - self._buffer_offset
 
     def is_at_block(self) -> bool:
@@ -68,6 +76,8 @@ class BlockReader:
         start = self._buffer_next(_HEADER_MAX_BYTES)
         if (stop := self._buffer.find(MARK, start + 1)) < 0:
             stop = max(start + 1, len(self._buffer) - len(MARK))
+        if self.offset < self.synced_size:
+            stop = min(stop, start + self.synced_size - self.offset)
         self.offset += stop - start
         return self._buffer[start:stop]
 
@@ -77,34 +87,49 @@ class BlockReader:
         if header := _HEADER.match(self._buffer, start):
             start = self._buffer_next(len(header[0]) + int(header[1], 16))
         contents, stop = _read_blocks(self._buffer, start, self._buffer_offset, crc32)
-        self.offset, self._has_blocks = self.offset + stop - start, True
+        self.offset += stop - start
+        self._next_write = max(self.offset, self.synced_size)
         return b"".join(contents)
 
-    def is_torn(self, offset: int) -> bool:
-        """Return whether the invalid bytes at `offset` are a write that a crash has interrupted, rather than damage.
+    def is_cut_short(self, offset: int) -> bool:
+        """Return whether the file ends within the block at `offset`."""
+        head = self._read_at(offset, _HEADER_MAX_BYTES)
+        if header := _HEADER.match(head):
+            return offset + len(header[0]) + int(header[1], 16) > self.end
+        return _HEADER_START.fullmatch(head) is not None
 
-        Such a write is cut short, or has zeros for a sector that never reached the disk.
-        """
-        self._file.seek(offset)
-        head = self._file.read(min(_HEADER_MAX_BYTES, self.end - offset))
-        header = _HEADER.match(head)
-        stop = offset + (len(header[0]) + int(header[1], 16) if header else len(head))
-        if stop > self.end or _HEADER_START.fullmatch(head):
+    def has_lost_page(self, offset: int) -> bool:
+        """Return whether the invalid write at `offset` has the zeros that a power cut leaves, and was not synced."""
+        return self._has_hole(offset) and not self._was_synced(offset)
+
+    def _has_hole(self, offset: int) -> bool:
+        # A value may have zeros, but an annotation or a block's last byte may not.
+        if content := self._read_block_at(offset).partition(b"\n")[2]:
+            return content.endswith(b"\0") or bytes(_PAGE_MIN_BYTES) in content
+        if self._next_write is None:
+            return False
+        hole = _HOLE_IN_ANNOTATIONS.match(self._read_at(self._next_write, 2 * _HEADER_MAX_BYTES))
+        return hole is not None and (len(hole[1]) > 1 or (self._next_write + hole.end()) % _PAGE_MIN_BYTES == 0)
+
+    def _was_synced(self, offset: int) -> bool:
+        if offset < self.synced_size:
             return True
-        # A value may have zeros, but a header or a block's last byte may not. One flipped bit makes no more than one.
-        self._file.seek(stop - 1)
-        has_hole = self._file.read(1) == b"\0" if header else b"\0\0" in head and not head.startswith(b"*")
-        return (
-            has_hole
-            and max(self._list_synced_sizes(offset), default=offset if self._has_blocks else self.end) <= offset
-        )
-
-    def _list_synced_sizes(self, offset: int) -> Iterator[int]:
-        """Yield how much of the file was durable when each of the later blocks was written."""
         for start in range(offset, self.end, READ_BYTES):
-            self._file.seek(start)
-            for header in _HEADER.finditer(self._file.read(READ_BYTES + _HEADER_MAX_BYTES)):
-                yield start + header.start() - int(header[2], 16)
+            for header in _HEADER.finditer(self._read_at(start, READ_BYTES + _HEADER_MAX_BYTES)):
+                later = start + header.start()
+                # Only a valid block counts, because a value may look like a header.
+                if later - int(header[2], 16) > offset and _read_blocks(self._read_block_at(later), 0, later, crc32)[0]:
+                    return True
+        return False
+
+    def _read_block_at(self, offset: int) -> bytes:
+        """Return a block with its header, unchecked, or b"" if no header is there."""
+        header = _HEADER.match(self._read_at(offset, _HEADER_MAX_BYTES))
+        return self._read_at(offset, len(header[0]) + int(header[1], 16)) if header else b""
+
+    def _read_at(self, offset: int, size: int) -> bytes:
+        self._file.seek(offset)
+        return self._file.read(max(0, min(size, self.end - offset)))
 
 
 @overridden_in_c("read_aof_blocks")

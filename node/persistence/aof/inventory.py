@@ -2,10 +2,14 @@
 
 It is a file of its own, so that the manifest stays exactly Redis's. It is written after the manifest, and never by
 Redis, so it may be out of date. But until a rewrite replaces the base, a manifest only ever gains files.
+
+A further file records how much of the last one has been synced. No block can show that for itself, because it is
+written before its fsync.
 """
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import PurePath
 from zlib import crc32
@@ -13,11 +17,13 @@ from zlib import crc32
 from ...host.files import write_atomically
 from ...host.system import HOST
 from ...storage.codecs.errors import DamageError
-from .manifest import FileEntry, Manifest
+from .manifest import BASE, FileEntry, Manifest
+
+SUFFIXES = _INVENTORY, _SYNCED = ".inventory", ".synced"
 
 
 def locate(manifest_path: PurePath) -> PurePath:
-    return manifest_path.with_suffix(".inventory")
+    return manifest_path.with_suffix(_INVENTORY)
 
 
 def save(manifest_path: PurePath, manifest: Manifest, *, is_synced: bool = False) -> None:
@@ -26,17 +32,13 @@ def save(manifest_path: PurePath, manifest: Manifest, *, is_synced: bool = False
         complete = manifest.files[:-1] if manifest.increments and not is_synced else manifest.files
         sizes = b" ".join(b"%d" % HOST.stat(manifest_path.with_name(entry.name)).st_size for entry in complete)
         text = b"%b\n%b" % (sizes, manifest.without_history().text())
-        write_atomically(locate(manifest_path), [b"%08x\n%b" % (crc32(text), text)], durable=False)
+        write_atomically(locate(manifest_path), [_add_checksum(text)], durable=False)
 
 
 def read(manifest_path: PurePath) -> tuple[Manifest, list[int]]:
     """Return the recorded manifest and sizes, which are empty if the record is missing or damaged. Raises OSError."""
-    with suppress(FileNotFoundError):
-        checksum, _, text = HOST.read_file(locate(manifest_path)).partition(b"\n")
-        if text and checksum == b"%08x" % crc32(text):
-            sizes, _, lines = text.partition(b"\n")
-            return Manifest.parse(lines), [*map(int, sizes.split())]
-    return Manifest(), []
+    sizes, _, lines = _read_checked(locate(manifest_path)).partition(b"\n")
+    return (Manifest.parse(lines), [*map(int, sizes.split())]) if lines else (Manifest(), [])
 
 
 def check(manifest_path: PurePath, manifest: Manifest) -> dict[FileEntry, int]:
@@ -48,3 +50,36 @@ def check(manifest_path: PurePath, manifest: Manifest) -> dict[FileEntry, int]:
     if manifest.files[: len(recorded.files)] != recorded.files:
         raise DamageError(manifest_path, 0, f"it does not list the files in {locate(manifest_path).name}")
     return dict(zip(recorded.files, sizes, strict=False))
+
+
+def save_synced_size(manifest_path: PurePath, entry: FileEntry, size: int, *, durable: bool = False) -> None:
+    """Record a finished fsync. Unless that is `durable`, a power cut may leave an earlier record, which proves less."""
+    path, record = manifest_path.with_suffix(_SYNCED), _add_checksum(b"%020d %020d\n" % (entry.number, size))
+    with suppress(OSError):
+        if durable:
+            write_atomically(path, [record])
+            return
+        fd = HOST.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        try:
+            HOST.pwrite(fd, record, 0)
+        finally:
+            HOST.close(fd)
+
+
+def read_synced_size(manifest_path: PurePath, entry: FileEntry) -> int | None:
+    """Return what `save_synced_size` has recorded for an incremental file, if anything. Raises OSError."""
+    number, _, size = _read_checked(manifest_path.with_suffix(_SYNCED)).partition(b" ")
+    return int(size) if size and entry.kind != BASE and int(number) == entry.number else None
+
+
+def _add_checksum(text: bytes) -> bytes:
+    return b"%08x\n%b" % (crc32(text), text)
+
+
+def _read_checked(path: PurePath) -> bytes:
+    """Return a record without its checksum, or b"" if it is missing or damaged."""
+    with suppress(FileNotFoundError):
+        record = HOST.read_file(path)
+        if record == _add_checksum(text := record.partition(b"\n")[2]):
+            return text
+    return b""

@@ -1,7 +1,7 @@
 """Load the AOF in bounded steps: the base file, then the incremental files (Redis: loadAppendOnlyFiles).
 
-An incomplete transaction is never applied. Only the last file may end early; it is then truncated to its valid prefix.
-Anything else that is invalid raises DamageError.
+An incomplete transaction is never applied. Only the last file may end early or lack unsynced pages. It is then
+truncated to its valid prefix. Anything else that is invalid raises DamageError.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from ...protocol.parser import RequestParser
 from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ...storage.codecs.rdb import MAGIC, MAGIC_VALKEY
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
+from . import inventory
 from .blocks import BlockReader, is_damaged_header
 from .directory import ID_AUX, ID_MARK, AofFiles
 from .manifest import BASE, FileEntry
@@ -98,10 +99,12 @@ class AofLoad:
                     file.seek(0)
                 start = file.tell() - len(rest)
                 commands = _CommandReader(self._resume_stream(), entry.name, start, select=self._select, on_id=adopt_id)
-                reader = BlockReader(file, commands.applied)
+                reader = BlockReader(file, commands.applied, self._find_synced_size(entry))
                 yield from self._replay(reader, commands)
                 is_invalid = commands.is_malformed or reader.offset < reader.end
-                is_damaged = is_invalid and not reader.is_torn(commands.end)
+                is_damaged = reader.end < reader.synced_size or (
+                    is_invalid and not (reader.is_cut_short(commands.end) or reader.has_lost_page(commands.end))
+                )
             if commands.in_transaction:
                 log.warning("Revert incomplete MULTI/EXEC transaction in AOF file %s", entry.name)
                 commands.applied = _transaction_start(path, commands.applied, commands.end)
@@ -116,6 +119,17 @@ class AofLoad:
             raise DamageError(path, commands.applied, f"it had {size} bytes, according to {self._files.name}.inventory")
         if commands.applied < reader.size:
             self._handle_truncation(entry, commands.applied, is_last)
+
+    def _find_synced_size(self, entry: FileEntry) -> int | None:
+        files = self._files
+        if not self._context.config.aof_checksum:
+            return None
+        if entry.kind == BASE and files.manifest.increments:
+            return files.size(entry)
+        size = inventory.read_synced_size(files.manifest_path, entry)
+        if size is None or size > files.size(entry):  # An operator may shorten the file, as in Redis.
+            return 0 if self._first_with_id or files.synced_sizes else None
+        return size
 
     def _resume_stream(self) -> Client:
         """Return a client in the database that was last selected. A crash may have torn off a file's own SELECT."""

@@ -137,14 +137,16 @@ class AppendOnlyFile:
                 manifest = manifest.with_increment(files.name)
             for entry in files.manifest.increments:  # Clients are about to see what the last process never synced.
                 sync_path(files.path(entry))
-            self._write_to(files.path(manifest.increments[-1]))
+            self._write_to(files.path(last := manifest.increments[-1]))
+            if (inventory.read_synced_size(files.manifest_path, last) or 0) != self.size:  # It may have been shortened.
+                inventory.save_synced_size(files.manifest_path, last, self.size, durable=True)
             if manifest != files.manifest:
                 files.put(manifest)
             else:
                 inventory.save(files.manifest_path, manifest)  # It may be missing, damaged or out of date.
         except OSError as error:
             raise LoadError(f"Can't open the append-only file: {error}") from None
-        log.info("%s AOF incr file %s on server start", verb, manifest.increments[-1].name)
+        log.info("%s AOF incr file %s on server start", verb, last.name)
         self.state = State.ON
         self.rewriting.measure()
 
@@ -216,6 +218,11 @@ class AppendOnlyFile:
             self.state = State.ON
             self.context.admission.remove(Admission.AOF_REBUILD)
             self.blocking.check_conditions()
+
+    def on_synced(self, size: int) -> None:
+        """Record how much of the current file is on disk, so that damage to it cannot pass for a power cut."""
+        if self.is_on and (increments := self.files.manifest.increments):
+            inventory.save_synced_size(self.files.manifest_path, increments[-1], size)
 
     @property
     def size(self) -> int:

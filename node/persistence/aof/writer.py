@@ -47,6 +47,7 @@ class AofWriter:
         self._context = file.context
         self._journal = file.context.journal
         self._replication = file.hooks.replication
+        self._on_synced = file.on_synced
         self._disk = disk
         self._header = header
         self.sync_job: DiskJob | None = None
@@ -104,8 +105,7 @@ class AofWriter:
                 lines = b"#TS:%d\r\n" % self._timestamp
         if config.aof_checksum:
             offset = self.size + len(lines)
-            # Without syncs, zeros anywhere in the file would pass for a torn tail.
-            lines += encode_header(chunks, offset, 0 if config.appendfsync == "no" else offset - self.synced_size)
+            lines += encode_header(chunks, offset, offset - self.synced_size)
         return lines
 
     def _append(self, chunks: Iterable[bytes]) -> None:
@@ -165,6 +165,7 @@ class AofWriter:
             raise job.error
         self.synced_size, self.synced_offset, covered = self._sync_target
         del self._unsynced_blocks[:covered]
+        self._on_synced(self.synced_size)
         return True
 
     def wait(self) -> None:

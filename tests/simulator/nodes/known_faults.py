@@ -36,12 +36,6 @@ class KnownFault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "lost-page-counts-as-damage": KnownFault(
-        "A power cut that loses an unsynced page of the AOF, but keeps a later one, can count as damage.",
-        lambda settings: settings.has_aof,
-        r"exited: .*incr\.aof is damaged|unavailable: \w+ (does not serve|is damaged|is down|has no link)",
-        r" (\w+)  \[an unsynced page of (\S+\.incr\.aof) is lost\].* \1  [^\n]*\2 is damaged",
-    ),
     "failover-needs-fast-disks": KnownFault(
         "A ballot ends after a fixed time, so on slow machines a shard asks for one epoch after another.",
         lambda settings: settings.is_slow_cluster,

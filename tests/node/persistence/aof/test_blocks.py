@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -16,6 +18,7 @@ from .test_manager import DIRECTORY, INCREMENT, MANIFEST, Start, rewrite, start,
 
 __all__ = ["start"]
 
+SYNCED = MANIFEST.with_suffix(".synced")
 VALUES = [b"1000000", bytes(20), b"\r\n#CRC:1:1:0:00000000\r\n", b"last"]
 
 
@@ -73,6 +76,7 @@ def test_tail_that_is_torn_anywhere_is_trimmed(start: Start, checksum: str, zero
     sizes = push_all(node := start(aof_checksum=checksum))
     node.server.append_only.stop()
     node.ask("CONFIG", "SET", "aof-checksum", "yes")
+    SYNCED.unlink()
     data = INCREMENT.read_bytes()
     for size in range(len(data) + 1):
         with replaced(INCREMENT, data[:size] + bytes(zeros)):
@@ -80,17 +84,49 @@ def test_tail_that_is_torn_anywhere_is_trimmed(start: Start, checksum: str, zero
             assert data.startswith(INCREMENT.read_bytes())
 
 
-@pytest.mark.parametrize(("policy", "expected"), [("everysec", VALUES[:1]), ("always", None), ("no", None)])
-def test_hole_is_a_torn_tail_only_if_it_was_not_synced(start: Start, policy: str, expected: object) -> None:
+@pytest.mark.parametrize(("policy", "expected"), [("everysec", VALUES[:1]), ("always", None), ("no", VALUES[:1])])
+def test_later_blocks_show_whether_a_hole_was_synced(start: Start, policy: str, expected: object) -> None:
     node = start(appendfsync=policy)
     [first] = push_all(node, VALUES[:1])
     node.server.append_only.sync()
     second, *_ = push_all(node, [b"lost", b"later", b"last"])
     node.server.append_only.stop()
+    SYNCED.unlink()
     data = INCREMENT.read_bytes()
     for hole in range(first, second):
         with replaced(INCREMENT, data[:hole].ljust(second + 1, b"\0") + data[second + 1 :]):
             assert load(node) == expected
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 100))])
+@pytest.mark.parametrize("policy", ["always", "everysec", "no"])
+def test_lost_pages_are_trimmed_unless_they_were_synced(start: Start, policy: str, seed: int) -> None:
+    rng = Random(f"{policy} {seed}")
+    page, node = rng.choice([64, 512, 4096]), start(aof_use_rdb_preamble=rng.choice(["yes", "no"]))
+    values = [rng.choice([*VALUES, rng.randbytes(20)]) * rng.randint(1, page // 8) for _ in range(rng.randint(1, 6))]
+    count = len(values) - 1 if policy == "always" else rng.randrange(len(values))
+    sizes = push_all(node, values[:count])
+    if count and rng.random() < 0.5:  # Redis takes a turn, or a trimmed write leaves its timestamp.
+        node.server.append_only.close()
+        INCREMENT.write_bytes(INCREMENT.read_bytes() + rng.choice([encode_command([b"DEL", b"a"]), b"#TS:1\r\n"]))
+        node = start()
+    elif count:
+        node.server.append_only.sync()
+    synced, record = node.server.append_only.size, SYNCED.read_bytes() if count else b""
+    node.ask("CONFIG", "SET", "appendfsync", policy)
+    node.server.append_only._next_sync_ms = inf
+    sizes += push_all(node, values[count:])
+    node.server.append_only.stop()
+    data = INCREMENT.read_bytes()
+    for first in range(0, len(data), page):
+        lost = {first, *(each for each in range(first, len(data), page) if rng.random() < 0.3)}
+        pages = {each: data[each : each + page] for each in range(0, len(data), page)}
+        damaged = b"".join(bytes(len(content)) if each in lost else content for each, content in pages.items())
+        with replaced(INCREMENT, damaged):
+            assert load(node) == (values if damaged == data else None)
+        torn = data[:synced] + damaged[synced:]
+        with replaced(INCREMENT, torn), replaced(SYNCED, record):
+            assert load(node) == values[: sum(torn[:end] == data[:end] for end in sizes)]
 
 
 def test_redis_and_this_node_can_take_turns_at_one_file(start: Start) -> None:

@@ -340,6 +340,7 @@ def test_rewrite_replaces_the_earlier_files(start: Start, preamble: str) -> None
         "appendonly.aof.inventory",
         "appendonly.aof.manifest",
         "appendonly.aof.manifest.lock",
+        "appendonly.aof.synced",
     ]
     again = start()
     assert (again.ask("GET", "n"), again.ask("FCALL", "f", 0)) == (b"101", 7)
@@ -637,3 +638,16 @@ def test_always_rejects_writes_until_the_file_is_rebuilt_after_a_full_sync(start
     node.server.persistence.child.wait()
     assert write(node, "SET", "a", "2") == b"OK"
     assert start().ask("GET", "a") == b"2"
+
+
+@pytest.mark.parametrize("other", ["b-{}", "1-{}", "{}.b", "{}.1"])
+def test_node_does_not_claim_the_files_of_a_node_with_a_similar_name(start: Start, other: str) -> None:
+    neighbour = start(dbfilename=other.format("dump.rdb"), appendfilename=other.format("appendonly.aof"))
+    write(neighbour, "SET", "a", 1)
+    neighbour.server.replication.set_aside.save("abc-1")
+    paths = {*Path().rglob("*")}
+    write(node := start(), "SET", "a", 1)
+    for offset in range(5):
+        node.server.replication.set_aside.save(f"def-{offset}")
+    assert paths < {*Path().rglob("*")}
+    assert len(start().server.replication.set_aside.paths()) == 3
