@@ -6,17 +6,14 @@ They are a superset of Redis's. No value contains a colon, because clients split
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES
 from pyredis_cluster.gossip.model.stats import BusStats, ElectionRecord, Failover
 
 from ..storage.journal.journal import Journal
-
-if TYPE_CHECKING:
-    from .bus import Bus
-    from .cluster import Cluster
+from .driver import CoreDriver
 
 Fields = dict[str, object]
 PEERS_SHOWN_MAX = 100
@@ -73,12 +70,12 @@ def message_fields(stats: BusStats) -> Fields:
     return fields
 
 
-def health_fields(bus: Bus) -> Fields:
+def health_fields(core: ClusterCore, *, is_listening: bool) -> Fields:
     """Return the statistics of probes, failures and elections."""
-    stats = bus.core.stats
+    stats = core.stats
     trips = stats.round_trips
     fields: Fields = {
-        "cluster_bus_tcp_port": "listening" if bus.listening else "retrying",
+        "cluster_bus_tcp_port": "listening" if is_listening else "retrying",
         "cluster_stats_dropped": stats.dropped.total(),
         "cluster_stats_probes_answered": trips.count,
         "cluster_stats_probes_unanswered": stats.probes_unanswered,
@@ -104,9 +101,9 @@ def health_fields(bus: Bus) -> Fields:
     }
     fields |= {"cluster_stats_promotions": stats.promotions, "cluster_stats_syncs": stats.syncs}
     if stats.last_election is not None:
-        fields["cluster_last_election"] = _election_text(stats.last_election, bus.now_ms())
+        fields["cluster_last_election"] = _election_text(stats.last_election, CoreDriver.now_ms())
     if stats.last_failover is not None:
-        fields["cluster_last_failover"] = failover_text(stats.last_failover, bus.wall_ms)
+        fields["cluster_last_failover"] = failover_text(stats.last_failover, CoreDriver.wall_ms)
     return fields
 
 
@@ -129,10 +126,9 @@ def failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
     )
 
 
-def peer_fields(bus: Bus) -> Fields:
+def peer_fields(core: ClusterCore) -> Fields:
     """Return one field per peer, with its ID, state and round-trip times."""
-    core = bus.core
-    now_ms = bus.now_ms()
+    now_ms = CoreDriver.now_ms()
     peers = [node for node in core.nodes.values() if node is not core.myself]
     peers.sort(key=lambda node: (-node.rtt_ms, node.id))
     fields: Fields = {"cluster_peers": len(peers)}
@@ -146,24 +142,23 @@ def peer_fields(bus: Bus) -> Fields:
     return fields
 
 
-def _slot_counts(cluster: Cluster) -> tuple[int, int, int]:
+def _slot_counts(core: ClusterCore) -> tuple[int, int, int]:
     """Return the numbers of slots whose owners are ok, PFAIL and FAIL."""
     ok = pfail = fail = 0
-    for node in cluster.core.nodes.values():
+    for node in core.nodes.values():
         count = node.owned.bit_count()
         if node.failed:
             fail += count
-        elif cluster.core.detector.evidence(node):
+        elif core.detector.evidence(node):
             pfail += count
         else:
             ok += count
     return ok, pfail, fail
 
 
-def info_fields(cluster: Cluster) -> Fields:
+def info_fields(core: ClusterCore, *, is_listening: bool) -> Fields:
     """Return the fields of CLUSTER INFO, Redis's first. O(nodes)."""
-    core = cluster.core
-    ok, pfail, fail = _slot_counts(cluster)
+    ok, pfail, fail = _slot_counts(core)
     fields: Fields = {
         "cluster_state": "ok" if core.health.ok else "fail",
         "cluster_slots_assigned": ok + pfail + fail,
@@ -178,7 +173,7 @@ def info_fields(cluster: Cluster) -> Fields:
         "total_cluster_links_buffer_limit_exceeded": 0,
         "cluster_protocol_version": core.health.common_protocol(),
         "cluster_my_protocol_version": core.myself.record.protocol,
-        **health_fields(cluster.bus),
+        **health_fields(core, is_listening=is_listening),
     }
     if core.health.reason:
         fields["cluster_state_reason"] = core.health.reason

@@ -13,13 +13,18 @@ from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dropped
 from pyredis_cluster.gossip.model.member import unpack_record
 
+from ..execution.blocking import Blocking
 from ..execution.client import Client
+from ..execution.context import NodeContext
+from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.pausing import PausePurpose
 from ..persistence.checkpoints import CHECKPOINT_TIMEOUT_MS, NOT_SAVED, Checkpoint
 from ..protocol.errors import CommandError
 from ..protocol.reply import OK
-from .bus import Bus
 from .critical import CORE_INPUT, CORE_SECTION
+from .driver import CoreDriver
+from .durability import Durability
+from .routing import ClusterRouter
 
 ANSWER_WAIT_MS = 2000
 """How long CLUSTER FORGET and SETSLOT wait for answers from other nodes."""
@@ -28,14 +33,23 @@ ANSWER_WAIT_MS = 2000
 class Cluster:
     """Slot ownership queries and the cluster operations that migration, replication and shutdown need."""
 
-    def __init__(self, bus: Bus) -> None:
-        self.bus = bus
-        self._context = bus.context
-        self._blocking = bus.blocking
-        self._dispatcher = bus.dispatcher
-        self.core = self.bus.core
-        self.router = self.bus.router
-        self.durability = self.bus.durability
+    def __init__(
+        self,
+        driver: CoreDriver,
+        context: NodeContext,
+        *,
+        blocking: Blocking,
+        dispatcher: Dispatcher,
+        router: ClusterRouter,
+        durability: Durability,
+    ) -> None:
+        self.driver = driver
+        self.core = driver.core
+        self.router = router
+        self.durability = durability
+        self._context = context
+        self._blocking = blocking
+        self._dispatcher = dispatcher
         self._requests = 0
 
     @property
@@ -109,7 +123,7 @@ class Cluster:
     def start_convergence_check(self) -> ConvergenceCheck:
         """Start checking that a majority shares this node's view of the cluster."""
         with CORE_SECTION:
-            self.core.advance(self.bus.now_ms())
+            self.core.advance(self.driver.now_ms())
         return self.core.start_convergence_check()
 
     def is_handoff_in_progress(self) -> bool:
@@ -146,8 +160,8 @@ class Cluster:
             replicas.sort(key=lambda node: (node.record.priority, node.id))
             replica = replicas[self._requests % len(replicas)]
             self._requests += 1
-            with self.bus.changing():
-                core.advance(self.bus.now_ms())
+            with self.driver.changing():
+                core.advance(self.driver.now_ms())
                 core.election.request_manual(replica, self.my_id, core.myself.config_epoch)
         return True
 
@@ -155,13 +169,13 @@ class Cluster:
         """Keep this node from replacing its primary while it is shutting down."""
         self.core.copies.is_shutting_down = is_shutting_down
         if is_shutting_down:
-            with self.bus.changing() as core:
+            with self.driver.changing() as core:
                 core.election.cancel_manual()
 
     def set_stopped(self, *, is_stopped: bool) -> None:
         """Announce that this node is about to exit. On a primary, a complete copy of its data must remain."""
-        with self.bus.changing() as core:
-            core.advance(self.bus.now_ms())
+        with self.driver.changing() as core:
+            core.advance(self.driver.now_ms())
             core.roles.set_stopped(is_stopped=is_stopped)
 
     def is_awaited_by_primary(self) -> bool:
@@ -186,7 +200,7 @@ class Cluster:
             if after is not None and not after.is_saved:
                 return None if may_wait and after.is_saved is None else self._dispatcher.fail(command, NOT_SAVED)
             deadline_ms = deadline_ms or clock.monotonic_ms + ANSWER_WAIT_MS
-            if may_wait and self.bus.scripting.running is not None:
+            if may_wait and not self.driver.can_take_input:
                 return None
             try:
                 with CORE_INPUT:
@@ -197,7 +211,7 @@ class Cluster:
             except CommandError as error:
                 return self._dispatcher.fail(command, error)
             finally:
-                self.bus.apply_effects()
+                self.driver.apply_effects()
             return OK
 
         timeout_ms = ANSWER_WAIT_MS if after is None else CHECKPOINT_TIMEOUT_MS
@@ -212,13 +226,13 @@ class Cluster:
         """
         if not self.can_hand_off():
             return 0
-        with self.bus.changing() as core:
-            return admin.reserve_epoch(core, node_id, self.bus.now_ms())
+        with self.driver.changing() as core:
+            return admin.reserve_epoch(core, node_id, self.driver.now_ms())
 
     def claim_slots(self, slots: Iterable[int], epoch: int) -> None:
         """Claim `slots` under `epoch`, or raise CommandError. The code STALE_EPOCH asks for a later epoch."""
-        with self.bus.changing() as core:
-            admin.claim_slots(core, slot_set.mask_of(slots), epoch, self.bus.now_ms())
+        with self.driver.changing() as core:
+            admin.claim_slots(core, slot_set.mask_of(slots), epoch, self.driver.now_ms())
 
     def my_record(self) -> bytes:
         """Return this node's packed bus record."""
@@ -232,8 +246,8 @@ class Cluster:
             return False
         if record.id != node_id:
             return False
-        with self.bus.changing() as core:
-            admin.apply_claim(core, record, self.bus.now_ms())
+        with self.driver.changing() as core:
+            admin.apply_claim(core, record, self.driver.now_ms())
         return self.is_owned_by(slots, node_id)
 
     def apply_release(self, data: bytes) -> None:
@@ -242,10 +256,10 @@ class Cluster:
             record = unpack_record(data)
         except Dropped:
             raise CommandError("Invalid node record") from None
-        with self.bus.changing() as core:
-            admin.apply_release(core, record, self.bus.now_ms())
+        with self.driver.changing() as core:
+            admin.apply_release(core, record, self.driver.now_ms())
 
     def take_back_slots(self) -> bool:
         """Try to override any unannounced claim on this node's slots. Repeat the call until it returns True."""
-        with self.bus.changing() as core:
-            return admin.take_back_slots(core, self.bus.now_ms())
+        with self.driver.changing() as core:
+            return admin.take_back_slots(core, self.driver.now_ms())

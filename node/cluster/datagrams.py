@@ -46,6 +46,7 @@ class BusSockets:
     """
 
     def __init__(self, hosts: list[str], port: int, allows_peer: Callable[[str], bool]) -> None:
+        self.hosts, self.port = hosts, port
         self._allows_peer = allows_peer
         self.sockets: list[socket.socket] = []
         self._by_family: dict[int, list[socket.socket]] = {socket.AF_INET: [], socket.AF_INET6: []}
@@ -119,6 +120,9 @@ class BusSockets:
                 self.error_seen = True
             else:
                 return
+
+    def is_cut_off(self, address: Address) -> bool:
+        return address[1] in self.drop_to | self.drop_from
 
     def socket_for(self, address: Address) -> socket.socket | None:
         """Return a socket of the address's family that is bound to loopback only if the address is, or None."""

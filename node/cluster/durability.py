@@ -3,30 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import Final
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.model.effects import EpochStarted
+from pyredis_cluster.gossip.model.effects import DiscardUncommitted, EpochStarted
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped
 from pyredis_cluster.gossip.model.member import unpack_record
 from pyredis_cluster.gossip.model.position import FLAG_NAMES
 
 from ..config.kinds import ConfigError
 from ..execution.admission import Admission
+from ..execution.blocking import Blocking
 from ..execution.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, Command
 from ..execution.connection import close_unanswered
+from ..execution.context import NodeContext
 from ..execution.dispatch.replay import RECORD
+from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
 from ..protocol.reply import OK
+from ..replication.replication import Replication
+from ..scripting.scripting import Scripting
 from ..storage.codecs.errors import LoadError
 from ..storage.journal.epoch import DataEpoch
+from .core_setup import CORE_DIRECTIVES
 from .critical import CORE_INPUT, CORE_SECTION
+from .driver import CoreDriver
 from .held_output import HeldOutput
 from .routing import DOWN
-
-if TYPE_CHECKING:
-    from .bus import Bus
 
 HANDSHAKE_WAIT_MS: Final = 1000
 """How long a replica's handshake waits for this node to become the leader."""
@@ -42,29 +47,41 @@ _UNREPLICATED: Final = CommandError("The latest writes are not on enough replica
 _NOT_LEADER: Final = CommandError("This node is not known to have all committed writes", "NOMASTERLINK")
 
 
+@dataclass(eq=False, kw_only=True)
 class Durability:
     """Journals this primary's epochs, and enforces `cluster-durability sync` on its commands and replies."""
 
-    def __init__(self, bus: Bus) -> None:
-        self._context = bus.context
-        self._blocking = bus.blocking
-        self._config = bus.context.config
-        self._journal = bus.context.journal
-        self._bus = bus
-        self._core = core = bus.core
+    driver: CoreDriver
+    context: NodeContext
+    blocking: Blocking
+    reactor: Reactor
+    clients: dict[int, Client]
+    scripting: Scripting
+    replication: Replication
+
+    def __post_init__(self) -> None:
+        driver = self.driver
+        self._config = self.context.config
+        self._journal = self.context.journal
+        self._core = core = driver.core
         self.output = HeldOutput(
-            self._bus.reactor,
-            self._context,
+            self.reactor,
+            self.context,
             core.leadership,
-            bus.now_ms,
+            driver.now_ms,
             self._renew_lease,
-            lambda: self._bus.scripting.running,
+            lambda: self.scripting.running,
         )
-        self._set_aside = bus.replication.set_aside
+        self._set_aside = self.replication.set_aside
         self._rejects_writes = False
         self._has_unreplicated_writes = False
         """Whether writes were in flight when too few replicas remained. They may be undone, so reads are rejected."""
         self._config.on_change("cluster-durability", self._on_config_set)
+        for name in CORE_DIRECTIVES:
+            self._config.on_change(name, self.apply)
+        driver.handle(EpochStarted, self.start_epoch)
+        driver.handle(DiscardUncommitted, lambda effect: self.discard(effect.reason))
+        driver.after_effects.append(self.output.schedule_release)
 
     @property
     def is_sync(self) -> bool:
@@ -74,10 +91,10 @@ class Durability:
         is_sync = self._config.cluster_durability == "sync"
         try:
             with CORE_INPUT:
-                admin.set_durability(self._core, is_sync=is_sync, now_ms=self._bus.now_ms())
+                admin.set_durability(self._core, is_sync=is_sync, now_ms=self.driver.now_ms())
         except ClusterError as error:
             raise ConfigError(str(error)) from None
-        self._bus.apply_effects()
+        self.driver.apply_effects()
 
     # Commands and replies
 
@@ -86,13 +103,13 @@ class Durability:
         core = self._core
         if core.durability.mode_epoch:
             self._config.cluster_durability = "sync" if self.is_sync else "async"
-        was_synchronous = self._context.state.is_synchronous
-        self._bus.replication.set_synchronous(self.is_sync, core.durability.incarnation)
+        was_synchronous = self.context.state.is_synchronous
+        self.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
         if holds_output:
             if not was_synchronous:
-                self.output.committed_changes, self._has_unreplicated_writes = self._context.keyspace.dirty, False
+                self.output.committed_changes, self._has_unreplicated_writes = self.context.keyspace.dirty, False
             self._update_replica_count()
             self.output.enable()
         else:
@@ -101,18 +118,18 @@ class Durability:
             self._set_rejects_writes(rejects_writes=False)
             self.output.disable()
         if halt_reason:
-            self._context.admission.add(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
+            self.context.admission.add(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
         else:
-            self._context.admission.remove(Admission.SYNC_HALTED)
-        self._blocking.check_conditions()
+            self.context.admission.remove(Admission.SYNC_HALTED)
+        self.blocking.check_conditions()
 
     def discard(self, reason: str) -> None:
         """Disconnect the clients whose pending output may reveal writes that will never be committed."""
-        reactor = self._bus.reactor
+        reactor = self.reactor
         if reactor.flush_or_hold is not None:
             self.output.discard(reason)
             if reactor.is_working:  # This iteration's output has not reached the barrier yet.
-                close_unanswered(self._bus.clients, reason)
+                close_unanswered(self.clients, reason)
 
     def _in_sync_ids(self) -> list[str]:
         """Return the members of this shard's in-sync set, the leader first."""
@@ -125,16 +142,16 @@ class Durability:
         is_short = len(self._in_sync_ids()[1:]) < self._config.min_sync_replicas
         if is_short and not self._rejects_writes and self.output.committed_offset < self._journal.offset:
             self.discard("too few replicas are in sync")
-            self._has_unreplicated_writes |= self.output.committed_changes != self._context.keyspace.dirty
+            self._has_unreplicated_writes |= self.output.committed_changes != self.context.keyspace.dirty
         self._has_unreplicated_writes &= is_short
         self._set_rejects_writes(rejects_writes=is_short)
 
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes
         if rejects_writes:
-            self._context.admission.add(Admission.MIN_SYNC_REPLICAS, CHECK_ANY, self._reject_for_shortage)
+            self.context.admission.add(Admission.MIN_SYNC_REPLICAS, CHECK_ANY, self._reject_for_shortage)
         else:
-            self._context.admission.remove(Admission.MIN_SYNC_REPLICAS)
+            self.context.admission.remove(Admission.MIN_SYNC_REPLICAS)
 
     def _reject_for_shortage(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.is_write:
@@ -142,8 +159,8 @@ class Durability:
         return _UNREPLICATED if self._has_unreplicated_writes and _reads_data(command) else None
 
     def _renew_lease(self) -> None:
-        with self._bus.changing() as core:
-            core.advance(self._bus.now_ms())
+        with self.driver.changing() as core:
+            core.advance(self.driver.now_ms())
             core.leadership.followers.renew_lease()
 
     def start_commit(self) -> int:
@@ -160,14 +177,14 @@ class Durability:
 
     def start_epoch(self, effect: EpochStarted) -> None:
         if self.is_sync:
-            self._bus.replication.primary.open_backlog()
+            self.replication.primary.open_backlog()
         self._journal.epoch.start(
             effect.shard_id, effect.config_epoch, effect.epoch, may_drop_tail=effect.may_drop_tail
         )
         self._append_epoch()
         self._core.leadership.followers.epoch_offset = self._journal.offset
-        self._bus.replication.primary.flush()
-        self._blocking.check_conditions()
+        self.replication.primary.flush()
+        self.blocking.check_conditions()
 
     def end_epoch(self) -> None:
         """End the data's epoch. Later entries do not raise its position until this primary has won a new one."""
@@ -176,7 +193,7 @@ class Durability:
         # 1. A has a write that too few replicas have. 2. A restarts, or a replica with that write replaces it.
         # 3. The others drop out before they have synced. The write is still in flight, so no client may read it.
         has_other_copies = len(self._core.copies.holders(self._core.myself)) > 1
-        self.output.committed_changes = -1 if has_other_copies else self._context.keyspace.dirty
+        self.output.committed_changes = -1 if has_other_copies else self.context.keyspace.dirty
         self._has_unreplicated_writes = has_other_copies and self._rejects_writes
         self._append_epoch()
 
@@ -199,7 +216,7 @@ class Durability:
         incoming = DataEpoch()
         incoming.load_aux(aux)
         is_redundant = self._core.copies.is_released() or not incoming.overrides(
-            self._journal.epoch, self._bus.offset()
+            self._journal.epoch, self.replication.offset
         )
         return is_redundant or self._set_aside.save_in_background(self._label_copy())
 
@@ -220,7 +237,7 @@ class Durability:
         self._set_aside.save(self._label_copy())
 
     def _label_copy(self) -> str:
-        return f"{self._journal.epoch.timeline.decode()}-{self._bus.position()[-1]}"
+        return f"{self._journal.epoch.timeline.decode()}-{self._journal.epoch.position(self.replication.offset)[-1]}"
 
     def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None:
         if _RECORD_AUX in aux:
@@ -232,8 +249,8 @@ class Durability:
             record = unpack_record(packed)
         except Dropped:
             return
-        with self._bus.changing() as core:
-            core.advance(self._bus.now_ms())
+        with self.driver.changing() as core:
+            core.advance(self.driver.now_ms())
             core.merge(record)
             core.outbox.persist()
 
@@ -248,7 +265,7 @@ class Durability:
         """Report that the replication stream has reached a new epoch."""
         with CORE_SECTION:
             self._core.copies.announce()
-        self._bus.apply_effects_soon()
+        self.driver.apply_effects_soon()
 
     def replica_identity(self) -> bytes:
         """Return the value of REPLCONF cluster-replica: this node's ID, its incarnation and its highest epoch."""
@@ -266,20 +283,20 @@ class Durability:
         rejection = _NOT_LEADER.encode()
         if not client.may_block:
             return reply() or rejection
-        return reply() or self._blocking.block_until(client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection)
+        return reply() or self.blocking.block_until(client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection)
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:
             with CORE_SECTION:
                 if self._core.leadership.followers.on_ack(node_id, incarnation, offset):
-                    self._bus.apply_effects_soon()
+                    self.driver.apply_effects_soon()
             self.output.on_ack()
 
     def on_full_sync(self, node_id: str) -> None:
         if self.is_sync:
             with CORE_SECTION:
                 self._core.leadership.followers.on_full_sync(node_id)
-            self._bus.apply_effects_soon()
+            self.driver.apply_effects_soon()
 
     def on_link_closed(self, node_id: str) -> None:
         with CORE_SECTION:
@@ -293,7 +310,7 @@ class Durability:
         if not self.is_sync:
             return fields
         members = self._in_sync_ids()
-        holds_output = self._bus.reactor.flush_or_hold is not None
+        holds_output = self.reactor.flush_or_hold is not None
         return fields | {
             "cluster_sync_state": self._state(),
             "cluster_sync_members": ",".join(members),
@@ -318,7 +335,9 @@ class Durability:
             "cluster_data_flags": ",".join(name for flag, name in FLAG_NAMES.items() if status.flags & flag),
             "cluster_awaited_nodes": ",".join(copy.node_id for copy in awaited),
             "cluster_set_aside_files": ",".join(map(str, self._set_aside.paths())),
-            "cluster_set_aside_error": "" if self._bus.in_sync() or core.myself.is_primary else self._set_aside.error,
+            "cluster_set_aside_error": ""
+            if self.replication.link_up or core.myself.is_primary
+            else self._set_aside.error,
         }
 
     def _state(self) -> str:

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-
-from pyredis_cluster.gossip.core import ClusterCore
 
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
@@ -14,6 +11,8 @@ from ..execution.connection import Connection
 from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
 from ..protocol.errors import CommandError
+from .bus import Bus
+from .driver import CoreDriver
 from .routing import DOWN
 
 log = logging.getLogger("pyredis")
@@ -31,9 +30,6 @@ class Fence:
     They continue once a majority has confirmed the role. Otherwise the connections with pending replies are closed,
     which tells the clients that the outcome is unknown. The router then rejects commands with keys, and this class
     other writes.
-
-    Args:
-        serve_bus: Blocks until the cluster bus has handled one event. Returns False if it cannot run now.
     """
 
     def __init__(
@@ -41,23 +37,35 @@ class Fence:
         reactor: Reactor,
         context: NodeContext,
         clients: dict[int, Client],
-        core: ClusterCore,
-        serve_bus: Callable[[], bool],
+        *,
+        driver: CoreDriver,
+        bus: Bus,
     ) -> None:
         self._reactor = reactor
         self._context = context
         self._rejects_writes = False
         self._clients = clients
-        self._core = core
-        self._serve_bus = serve_bus
+        self._driver = driver
+        self._core = core = driver.core
+        self._bus = bus
         self._was_confirmed = core.health.confirmed
         self._held: list[Connection] = []
         self._deadline_ms = 0.0
         self.is_raised = False
         """Whether `await_confirmation` must be called before the next command."""
+        driver.after_effects.append(self.update)
+
+    def update_clock(self) -> None:
+        """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
+        now_ms = self._context.clock.update()
+        if (now_ms > self._bus.late_at_ms or self.is_raised) and self._driver.can_take_input:
+            self._driver.advance()
+            if self.is_raised:
+                self.await_confirmation()
+            self._context.clock.update()
 
     def update(self) -> None:
-        """Hold back the pending replies if the core has just lost its confirmation. Call it after each input."""
+        """Hold back the pending replies if the core has just lost its confirmation."""
         if self._rejects_writes != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
             self._rejects_writes = not self._rejects_writes
             if self._rejects_writes:
@@ -89,7 +97,7 @@ class Fence:
         self.is_raised = False
         # Serving other clients meanwhile would only give them CLUSTERDOWN, for what usually takes one round trip.
         while core.myself.is_primary and not (health.confirmed or health.is_isolated):
-            if core.now_ms >= self._deadline_ms or not self._serve_bus():
+            if core.now_ms >= self._deadline_ms or not self._bus.serve_once():
                 break
         return core.myself.is_primary and health.confirmed
 

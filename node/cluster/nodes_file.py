@@ -13,6 +13,7 @@ from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
 from ..host.files import TrackedPath, write_atomically
 from ..host.system import HOST
+from ..networking.listeners import ListenError
 
 log = logging.getLogger("pyredis")
 
@@ -26,7 +27,7 @@ RESERVE_MIN_BYTES = 64 << 10
 """The least disk space that the lock file reserves for the next save."""
 
 
-class NodesFileError(Exception):
+class NodesFileError(ListenError):
     """nodes.conf cannot be used. The message is Redis's."""
 
 

@@ -13,7 +13,6 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 import trio
 from pyredis_cluster.gossip.model.effects import Sync
@@ -21,13 +20,15 @@ from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import Address, ClusterNode
 from pyredis_cluster.gossip.state.rate_limit import RateLimit
 
+from ..config.config import Config
 from ..host.internal_errors import report, restart_on_error
 from ..host.system import HOST
 from ..networking.fairness import FairSet, owner_of_address
+from ..networking.tls import Tls
+from .datagrams import BusSockets
+from .driver import CoreDriver
 from .handshake import ChannelError, Handshake, Purpose
-
-if TYPE_CHECKING:
-    from .bus import Bus
+from .secret import BusSecret
 
 log = logging.getLogger("pyredis")
 
@@ -53,11 +54,13 @@ class BusStreams:
     port of the same number, so binding it is retried.
     """
 
-    def __init__(self, bus: Bus, hosts: list[str], port: int) -> None:
+    def __init__(self, driver: CoreDriver, config: Config, *, secret: BusSecret, sockets: BusSockets, tls: Tls) -> None:
         self.handlers: dict[Purpose, Callable[[Handshake], Awaitable[None]]] = {Purpose.SYNC: self._answer_exchange}
-        self._bus = bus
-        self._hosts = hosts
-        self._port = port
+        self._driver = driver
+        self._config = config
+        self._secret = secret
+        self._sockets = sockets
+        self._tls = tls
         self._listening = 0
         self._unproved: FairSet[trio.CancelScope] = FairSet(HANDSHAKES_MAX)
         self._inbound = self._outbound = 0
@@ -70,7 +73,7 @@ class BusStreams:
 
     async def serve(self, nursery: trio.Nursery) -> None:
         """Start a listener task for each bind address."""
-        for host in self._hosts:
+        for host in self._sockets.hosts:
             nursery.start_soon(restart_on_error, partial(self._serve_host, host.removeprefix("-"), nursery))
 
     async def _serve_host(self, host: str, nursery: trio.Nursery) -> None:
@@ -78,12 +81,12 @@ class BusStreams:
         is_logged = False
         while True:
             try:
-                listener = _listen(host, self._port)
+                listener = _listen(host, self._sockets.port)
             except OSError as error:
                 if error.errno != errno.EADDRINUSE:
                     return  # The host lacks this address. Binding the UDP socket has shown that it is optional.
                 if not is_logged:
-                    log.warning("The cluster bus's TCP port %d is in use. Retrying.", self._port)
+                    log.warning("The cluster bus's TCP port %d is in use. Retrying.", self._sockets.port)
                     is_logged = True
                 await trio.sleep(LISTEN_RETRY_SECONDS)
             else:
@@ -106,7 +109,7 @@ class BusStreams:
                 log.debug("Accepting a cluster state exchange: %s", error)
                 await trio.sleep(LISTEN_RETRY_SECONDS)
                 continue
-            if self._bus.allows_peer(source[0]):
+            if self._secret.allows_peer(source[0]):
                 nursery.start_soon(self._serve_inbound, HOST.wrap_stream(sock), source[0])
             else:
                 sock.close()
@@ -115,7 +118,7 @@ class BusStreams:
         try:
             with self._watch_tls():
                 async with self._wrap_tls(raw, server_side=True) as stream:
-                    handshake = Handshake(stream, self._bus.keyring.keys)
+                    handshake = Handshake(stream, self._secret.keyring.keys)
                     if (purpose := await self._authenticate(handshake, host)) and self._inbound < INBOUND_MAX:
                         self._inbound += 1
                         try:
@@ -128,7 +131,7 @@ class BusStreams:
 
     async def _authenticate(self, handshake: Handshake, host: str) -> Purpose | None:
         """Return the purpose of an inbound connection, or None if it fails to prove the secret or is evicted."""
-        core, scope = self._bus.core, trio.move_on_after(HANDSHAKE_SECONDS_MAX)
+        core, scope = self._driver.core, trio.move_on_after(HANDSHAKE_SECONDS_MAX)
         is_member = any(node.known_ip == host for node in core.nodes.values())
 
         def register(*, has_greeted: bool) -> None:
@@ -150,7 +153,7 @@ class BusStreams:
 
     async def initiate(self, sync: Sync) -> None:
         """Exchange state with a member. Failures are only logged."""
-        node, address = self._bus.core.nodes.get(sync.peer_id), sync.address
+        node, address = self._driver.core.nodes.get(sync.peer_id), sync.address
         if node is None or self._outbound >= OUTBOUND_MAX:
             return
         self._outbound += 1
@@ -168,17 +171,17 @@ class BusStreams:
     @asynccontextmanager
     async def connect(self, node: ClusterNode, address: Address, purpose: Purpose) -> AsyncIterator[Handshake]:
         """Connect to a node's bus port and yield the completed handshake, or raise OSError or ChannelError."""
-        if self._bus.is_cut_off(address) or not self._bus.allows_peer(address[0]):
+        if self._sockets.is_cut_off(address) or not self._secret.allows_peer(address[0]):
             raise ConnectionRefusedError
         async with await HOST.open_stream(address) as raw:
             stream = self._wrap_tls(raw, server_side=False, name=node.record.hostname or address[0])
-            handshake = Handshake(stream, self._bus.keyring.keys)
+            handshake = Handshake(stream, self._secret.keyring.keys)
             await handshake.initiate(purpose)
             yield handshake
 
     def _wrap_tls(self, stream: trio.abc.Stream, *, server_side: bool, name: str = "") -> trio.abc.Stream:
-        tls = self._bus.tls
-        if not self._bus.context.config.tls_cluster:
+        tls = self._tls
+        if not self._config.tls_cluster:
             return stream
         context = tls.accepting if server_side else tls.connecting
         assert context is not None, "tls-cluster is on"
@@ -196,22 +199,22 @@ class BusStreams:
         try:
             yield
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            if isinstance(error.__cause__, ssl.SSLError) and self._tls_warnings.acquire(self._bus.now_ms()):
+            if isinstance(error.__cause__, ssl.SSLError) and self._tls_warnings.acquire(self._driver.now_ms()):
                 log.warning("TLS with another node's cluster bus failed: %s", error.__cause__)
 
     async def _answer_exchange(self, handshake: Handshake) -> None:
         await self._exchange(handshake.stream, initiator=False)
 
     async def _exchange(self, stream: trio.abc.Stream, *, initiator: bool) -> None:
-        bus, stats = self._bus, self._bus.core.stats
-        exchange = bus.core.start_exchange(bus.keyring, initiator=initiator)
+        driver, stats = self._driver, self._driver.core.stats
+        exchange = driver.core.start_exchange(self._secret.keyring, initiator=initiator)
         if initiator:
             await self._send(stream, exchange.start())
         while not exchange.done and (data := bytes(await stream.receive_some(READ_BYTES))):
             stats.sync_received_bytes += len(data)
             try:
-                with bus.changing():
-                    answer = exchange.feed(data, bus.now_ms())
+                with driver.changing():
+                    answer = exchange.feed(data, driver.now_ms())
             except Dropped as dropped:
                 stats.dropped[dropped.reason] += 1
                 return
@@ -219,7 +222,7 @@ class BusStreams:
                 await self._send(stream, answer)
 
     async def _send(self, stream: trio.abc.Stream, data: bytes) -> None:
-        self._bus.core.stats.sync_sent_bytes += len(data)
+        self._driver.core.stats.sync_sent_bytes += len(data)
         await stream.send_all(data)
 
 

@@ -2,13 +2,28 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ..cluster.bus import Bus
+from ..cluster.catalog.catching_up import CatchingUp
+from ..cluster.catalog.metadata import SharedMetadata
 from ..cluster.catalog.service import CatalogService
 from ..cluster.catalog.settings import SharedSettings
 from ..cluster.catalog.store import CatalogStore
 from ..cluster.cluster import Cluster
+from ..cluster.core_setup import bind_sockets, create_core, find_own_record, follow_config
+from ..cluster.data_effects import DataEffects
+from ..cluster.driver import CoreDriver
+from ..cluster.durability import Durability
+from ..cluster.fence import Fence
 from ..cluster.gateway.gateway import Gateway
+from ..cluster.local_data import LocalData
 from ..cluster.migration.migrations import Migrations
+from ..cluster.nodes_file import NodesFile
+from ..cluster.routing import ClusterRouter
+from ..cluster.secret import BusSecret
+from ..cluster.shard_links import ShardLinks
+from ..cluster.streams import BusStreams
 from ..config.config import Config
 from ..execution.client import (
     CLIENT_PRIMARY,
@@ -54,12 +69,15 @@ from .startup import Loader
 IDLE_CRON_SLOWDOWN = 5
 IDLE_AFTER_MS = 2000
 IDLE_COMMANDS_PER_SECOND = 10
+_NO_CLUSTER = "This instance has cluster support disabled"
 
 
 class DataNode(Server):
     """`pyredis-node`. It creates its components in dependency order."""
 
     catalog: CatalogService | None = None
+    shards: Shards | None = None
+    _bus: Bus | None = None
     _cluster: Cluster | None = None
     _migrations: Migrations | None = None
 
@@ -90,7 +108,8 @@ class DataNode(Server):
         self.cron.append(self.shutdown.cron)
         table.bind(self)
         if self._cluster is not None:
-            self._cluster.bus.start(self.migrations)
+            self._cluster.driver.apply_effects()  # Take up the role and the slots that nodes.conf records.
+            self._cluster.durability.apply()
         elif config.replicaof is not None:
             self.replication.follow(*config.replicaof, connect=False)
 
@@ -199,26 +218,37 @@ class DataNode(Server):
         return jumps
 
     def _create_cluster(self, store: CatalogStore, settings: SharedSettings) -> None:
-        bus = Bus(
-            self.context,
-            self.blocking,
-            self.dispatcher,
-            self.reactor,
-            self.connector,
-            self.clients,
-            self.tls,
-            self.scripting,
-            self.pubsub,
-            self.tracking,
-            self.keyspace_listeners,
-            self.replication,
-            store.saved.catalog.stamp,
-            lambda: self.shutdown.on_demotion(),
+        context, blocking, dispatcher, replication = self.context, self.blocking, self.dispatcher, self.replication
+        data = LocalData(context, replication, lambda: self.migrations.is_handing_off)
+        driver, streams = self._create_bus(data, store)
+        core = driver.core
+        router = ClusterRouter(context, blocking, dispatcher, core, self.pubsub, self.tracking, self.keyspace_listeners)
+        dispatcher.route(router)
+        durability = Durability(
+            driver=driver,
+            context=context,
+            blocking=blocking,
+            reactor=self.reactor,
+            clients=self.clients,
+            scripting=self.scripting,
+            replication=replication,
         )
-        self._cluster = Cluster(bus)
-        self.catalog = CatalogService(bus, store, settings, self.users)
-        self.modules.on_change.append(self.catalog.users.retry)
-        self._create_migrations(bus.shard_links)
+        self._cluster = Cluster(
+            driver, context, blocking=blocking, dispatcher=dispatcher, router=router, durability=durability
+        )
+        self._create_catalog(streams, store, settings)
+        self.shards = links = ShardLinks(core, self.connector)
+        self._create_migrations(links)
+        self._data_effects = DataEffects(
+            driver=driver,
+            context=context,
+            blocking=blocking,
+            replication=replication,
+            data=data,
+            router=router,
+            durability=durability,
+            migrations=self.migrations,
+        )
         self.gateway = Gateway(
             self.context,
             self.blocking,
@@ -232,14 +262,54 @@ class DataNode(Server):
             self.eviction,
             self.modules,
         )
-        peers = Peers(self.pubsub, bus.core, self.connector, self.blocking, self.run_id)
-        self.tasks += [bus.run, self.catalog.run, self.gateway.run]
+        peers = Peers(self.pubsub, core, self.connector, self.blocking, self.run_id)
+        self.tasks.append(self.gateway.run)
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron.append(self.blocking.check_conditions)
-        self.cron += [self.gateway.cron, peers.cron, bus.shard_links.cron, self.catalog.cron]
+        self.cron += [self.gateway.cron, peers.cron, links.cron]
         self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         self.cron.append(self._pace_cron)
-        self.at_exit += [bus.shard_links.close, bus.close]
+        self.at_exit += [links.close, self.bus.close, driver.close]
+
+    def _create_bus(self, data: LocalData, store: CatalogStore) -> tuple[CoreDriver, BusStreams]:
+        """Create the cluster core and its connections to the other members. Raises ListenError."""
+        config, reactor = self.config, self.reactor
+        self.bus_secret = secret = BusSecret(config)
+        file = NodesFile(config.cluster_config_file)
+        saved = file.load()
+        sockets = bind_sockets(config, secret)
+        record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.catalog.stamp)
+        driver = CoreDriver(create_core(self.context, record, saved=saved, data=data), file, reactor, self.scripting)
+        follow_config(driver, config, sockets.port)
+        streams = BusStreams(driver, config, secret=secret, sockets=sockets, tls=self.tls)
+        self._bus = Bus(
+            driver, config, secret=secret, sockets=sockets, streams=streams, resolver=self.connector.resolver
+        )
+        reactor.update_clock = Fence(reactor, self.context, self.clients, driver=driver, bus=self.bus).update_clock
+        reactor.urgent = self.bus.poll
+        self.connector.find_hostname = self.bus.find_hostname
+        self.tasks.append(self.bus.run)
+        return driver, streams
+
+    def _create_catalog(self, streams: BusStreams, store: CatalogStore, settings: SharedSettings) -> None:
+        context, blocking, driver, router = self.context, self.blocking, self.cluster.driver, self.cluster.router
+        self.catalog = CatalogService(
+            driver,
+            context,
+            reactor=self.reactor,
+            streams=streams,
+            store=store,
+            settings=settings,
+            users=self.users,
+            shared_metadata=SharedMetadata(driver.core, context, blocking=blocking, router=router),
+            is_loading=lambda: driver.core.replication.loading() or self.replication.async_loading,
+        )
+        check = CatchingUp(driver, self.users, admission=context.admission, blocking=blocking, reactor=self.reactor)
+        driver.after_effects.append(check.update)
+        router.on_refresh.append(self.catalog.apply_metadata_soon)
+        self.modules.on_change.append(self.catalog.users.retry)
+        self.tasks.append(self.catalog.run)
+        self.cron.append(self.catalog.cron)
 
     def _create_migrations(self, shards: Shards) -> None:
         self._migrations = Migrations(
@@ -262,8 +332,14 @@ class DataNode(Server):
     def cluster(self) -> Cluster:
         """This node's view of the cluster. Raises `CommandError` unless cluster-enabled is set."""
         if self._cluster is None:
-            raise CommandError("This instance has cluster support disabled")
+            raise CommandError(_NO_CLUSTER)
         return self._cluster
+
+    @property
+    def bus(self) -> Bus:
+        if self._bus is None:
+            raise CommandError(_NO_CLUSTER)
+        return self._bus
 
     @property
     def migrations(self) -> Migrations:
@@ -289,10 +365,6 @@ class DataNode(Server):
 
     def calls_secret_script(self, command: Command, args: list[bytes]) -> bool:
         return self.scripting.calls_secret_script(command, args)
-
-    @property
-    def shards(self) -> Shards | None:
-        return None if self._cluster is None else self._cluster.bus.shard_links
 
     # SnapshotHooks
 
@@ -354,7 +426,7 @@ class DataNode(Server):
 
     def cut_off(self, ports: frozenset[int], *, inbound: bool, outbound: bool) -> None:
         if self._cluster is not None:
-            self._cluster.bus.cut_off(ports, inbound=inbound, outbound=outbound)
+            self.bus.cut_off(ports, inbound=inbound, outbound=outbound)
         super().cut_off(ports, inbound=inbound, outbound=outbound)
 
     # Statistics
@@ -418,7 +490,7 @@ class DataNode(Server):
         self.replication.on_data_loaded()
         self.eviction.check_limit()
         if self._cluster is not None:
-            self._cluster.bus.on_data_loaded()
+            self._data_effects.on_data_loaded()
 
     def request_shutdown(self, options: ShutdownOptions) -> bool:
         return self.shutdown.request(options)
@@ -436,7 +508,7 @@ class DataNode(Server):
             and not any(database.expires or database.subexpires for database in self.keyspace.databases)
         )
         if is_idle and self.state.cron_slowdown == 1 and not core.view.is_large():
-            with self.cluster.bus.changing():
-                core.advance(self.cluster.bus.now_ms())
+            with self.cluster.driver.changing():
+                core.advance(self.cluster.driver.now_ms())
                 core.detector.align_probes()
         self.state.cron_slowdown = IDLE_CRON_SLOWDOWN if is_idle else 1

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from pyredis_cluster.gossip.failover.manual import MANUAL_TIMEOUT_MS
+from pyredis_cluster.gossip.model.effects import BecomeReplica
 from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ..cluster.cluster import Cluster
@@ -85,6 +86,8 @@ class Shutdown:
         self.is_clean = False
         """Whether the node is stopping with everything saved that it was asked to save."""
         self._waiting: list[Client] = []
+        if self.cluster is not None:
+            self.cluster.driver.handle(BecomeReplica, lambda effect: self._on_demotion())
 
     def request(self, options: ShutdownOptions) -> bool:
         """Shut down, at once or after waiting for replicas. Return False if that has already failed."""
@@ -114,7 +117,7 @@ class Shutdown:
         # A replica without a link counts too: it may be reconnecting, or have won and not announced it yet.
         return self.cluster is not None and self.cluster.request_failover()
 
-    def on_demotion(self) -> None:
+    def _on_demotion(self) -> None:
         """Redirect the paused clients, if this node was waiting for a replica to take over."""
         if self._phase is _Phase.FAILOVER:
             self._enter(_Phase.REDIRECTING, REDIRECT_GRACE_MS)
@@ -246,7 +249,7 @@ class Shutdown:
     def _save_cluster_config(self) -> bool:
         try:
             if self.cluster is not None:
-                self.cluster.bus.save()
+                self.cluster.driver.save()
         except OSError as error:
             log.warning("Can't update cluster config file: %s", error)
             return False

@@ -150,4 +150,5 @@ def in_process_node(**directives: str) -> Iterator[InProcessNode]:
             yield node
         finally:
             node.close()
-            server.cluster.bus.close()
+            server.bus.close()
+            server.cluster.driver.close()

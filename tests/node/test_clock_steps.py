@@ -155,13 +155,13 @@ def test_data_and_dates_follow_the_wall_clock_and_ages_do_not(host: Host, step_m
 def test_cluster_core_and_node_agree_on_pauses_and_ages(
     step_ms: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server = ClusterNode(tmp_path).server
-    with closing(server.cluster.bus) as bus:
+    with closing(ClusterNode(tmp_path)) as node:
+        server = node.server
         server.replication.follow("127.0.0.1", 1, connect=False)
-        bus._pause_writes(PauseWrites(bus.now_ms() + HOUR_MS))
+        server._data_effects._pause_writes(PauseWrites(node.cluster.driver.now_ms() + HOUR_MS))
         monkeypatch.setattr(HOST, "unix_ns", lambda: time.time_ns() + step_ms * 1_000_000)
         server.blocking.expire(server.clock.update())
         assert server.blocking.pauses.active
-        assert 0 < bus.age_ms() < HOUR_MS
+        assert 0 < node.core.replication.age_ms() < HOUR_MS
         server.blocking.expire(server.clock.update() + HOUR_MS)
         assert not server.blocking.pauses.active

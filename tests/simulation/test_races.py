@@ -62,7 +62,7 @@ def test_node_can_be_removed_twice_within_a_minute(world: World) -> None:
         with read_topology([primary.address], world.access) as topology:
             add_node(topology, AdminConnection(node.address, world.access), topology.members[primary.core.myself.id])
         settle(world)
-    events = [event.text for event in primary.data.cluster.bus.events.after(0) if "User default at" in event.text]
+    events = [event.text for event in primary.data.cluster.driver.events.after(0) if "User default at" in event.text]
     assert sum(f"removed node {node.core.myself.id}" in text for text in events) == 2
 
 

@@ -1,4 +1,4 @@
-"""A simulated host: a `ClusterCore`, its disk and the position of its data. It mirrors `node.cluster.bus`."""
+"""A simulated host: a `ClusterCore`, its disk and the position of its data. It mirrors `node.cluster.driver`."""
 
 from __future__ import annotations
 

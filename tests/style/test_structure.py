@@ -44,17 +44,26 @@ def test_sentinel_core_is_sans_io() -> None:
         assert not imported_packages(path) & {"trio", "socket", "threading", "subprocess", "time", "os"}, path
 
 
-def test_gossip_core_has_no_import_cycle() -> None:
-    """Unlike the layers, this also covers the modules within a package."""
+def read_imports(*patterns: str) -> dict[str, set[str]]:
+    """Return what each of the matching modules imports, even if only for types."""
     imports: dict[str, set[str]] = {}
-    for path in (ROOT / "gossip").rglob("*.py"):
+    for path in chain.from_iterable(map(ROOT.glob, patterns)):
         parts = ("pyredis_cluster", *path.relative_to(ROOT).with_suffix("").parts)
         imported = imports[".".join(parts)] = set()
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.ImportFrom):
                 module = resolve_name("." * node.level + (node.module or ""), ".".join(parts[:-1]))
                 imported |= {module, *(f"{module}.{alias.name}" for alias in node.names)}
-    TopologicalSorter(imports).prepare()
+    return imports
+
+
+def test_cluster_core_and_the_code_around_it_have_no_import_cycle() -> None:
+    """Unlike the layers, this also covers the modules within a package."""
+    TopologicalSorter(read_imports("gossip/**/*.py", "node/cluster/*.py", "node/cluster/catalog/*.py")).prepare()
+
+
+def test_no_component_of_the_gossip_core_imports_the_core() -> None:
+    imports = read_imports("gossip/**/*.py")
     importers = [name for name, imported in imports.items() if "pyredis_cluster.gossip.core" in imported]
     assert importers == ["pyredis_cluster.gossip.admin"]
 

@@ -17,10 +17,12 @@ import trio
 from pyredis_cluster.gossip.model.member import CatalogStamp, ClusterNode, is_up_to_date
 from pyredis_cluster.gossip.model.protocol import PROTOCOL_VERSION, is_compatible
 
+from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError
-from ..bus import Bus
+from ..driver import CoreDriver
 from ..handshake import ChannelError, Handshake, Purpose
 from ..secret import REMEDY
+from ..streams import BusStreams
 from .channel import Channel
 from .model import HISTORY_MAX, Catalog, Change, Key, Writes, has_credentials, pack
 from .store import CatalogStore, Saved
@@ -52,11 +54,21 @@ class Agreement:
         problem: Why this node is behind, or "".
     """
 
-    def __init__(self, bus: Bus, store: CatalogStore, on_learned: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        driver: CoreDriver,
+        store: CatalogStore,
+        *,
+        reactor: Reactor,
+        streams: BusStreams,
+        on_learned: Callable[[], None],
+    ) -> None:
         self.catalog = store.saved.catalog
         self.problem = ""
-        self._bus = bus
-        self._core = bus.core
+        self._driver = driver
+        self._core = driver.core
+        self._reactor = reactor
+        self._streams = streams
         self._store = store
         self._on_learned = on_learned
         self._highest_ballot = 0
@@ -65,7 +77,7 @@ class Agreement:
 
     def _may_hold(self, keys: Iterable[Key]) -> bool:
         """Return whether these entries are safe here. Without a secret, a stranger can pose as a member."""
-        return self._bus.keyring.has_secret or not has_credentials(keys)
+        return self._core.config.tags_prove_membership or not has_credentials(keys)
 
     @property
     def is_frozen(self) -> bool:
@@ -77,7 +89,7 @@ class Agreement:
 
     def wake(self) -> None:
         """Handle a change of the members, or of their versions."""
-        self._bus.reactor.wake(self._announced)
+        self._reactor.wake(self._announced)
         self._announced = trio.Event()
 
     async def wait_until(self, condition: Callable[[], object]) -> None:
@@ -120,7 +132,7 @@ class Agreement:
     def _report_lost_changes(self, later: Catalog) -> None:
         history = self.catalog.history
         for change_id in takewhile(lambda each: each not in later.history, reversed([*history])):
-            self._bus.report(
+            self._driver.report(
                 "warning", f"A majority has lost this change of the catalog. Repeat it: {history[change_id]}."
             )
 
@@ -149,8 +161,8 @@ class Agreement:
             self.wake()
             return f"cannot save the catalog: {error.strerror}"
         if self._core.myself.record.catalog != stamp:
-            with self._bus.changing() as core:
-                core.advance(self._bus.now_ms())
+            with self._driver.changing() as core:
+                core.advance(self._driver.now_ms())
                 core.change_self(catalog=stamp)
         return ""
 
@@ -270,7 +282,7 @@ class Agreement:
         if node.address is None or self.is_frozen:
             return None
         with trio.move_on_after(CALL_TIMEOUT_S), suppress(OSError, ChannelError, trio.BrokenResourceError):
-            async with self._bus.streams.connect(node, node.address, Purpose.CATALOG) as handshake:
+            async with self._streams.connect(node, node.address, Purpose.CATALOG) as handshake:
                 channel = Channel(handshake, node.boot)
                 await channel.send((PROTOCOL_VERSION, self._core.myself.id, *request))
                 return await channel.receive()

@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from ...execution.acl.users import Users
-from ...execution.admission import Admission
+from ...execution.admission import Admission, AdmissionChecks
+from ...execution.blocking import Blocking
 from ...execution.client import CLIENT_PRIMARY, Client
 from ...execution.command import CHECK_ANY, Command
 from ...execution.pausing import PausePurpose
+from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError
-from ..bus import Bus
+from ..driver import CoreDriver
 
 PAUSE_MS: Final = 1000
 """How long a restarted node holds back all commands, including AUTH. It usually hears from a majority much sooner."""
@@ -20,31 +22,34 @@ _CATCHING_UP: Final = CommandError("This node has not caught up with the cluster
 class CatchingUp:
     """The admission check. Call `update` after each input to the core."""
 
-    def __init__(self, bus: Bus, users: Users) -> None:
-        self._bus = bus
-        self._health = bus.core.health
-        self._admission = bus.context.admission
+    def __init__(
+        self, driver: CoreDriver, users: Users, *, admission: AdmissionChecks, blocking: Blocking, reactor: Reactor
+    ) -> None:
+        self._blocking = blocking
+        self._reactor = reactor
+        self._health = driver.core.health
+        self._admission = admission
         has_access_control = users.default.needs_password or not users.default.is_unrestricted or len([*users]) > 1
         self._is_starting = has_access_control and not self._health.confirmed
         if self._is_starting:
-            bus.blocking.pause(PausePurpose.CATALOG, int(bus.now_ms()) + PAUSE_MS, writes_only=False)
+            blocking.pause(PausePurpose.CATALOG, int(driver.now_ms()) + PAUSE_MS, writes_only=False)
 
     def update(self) -> None:
-        health, blocking = self._health, self._bus.blocking
+        health, blocking = self._health, self._blocking
         self._is_starting &= health.is_catching_up or not health.confirmed
         if self._is_starting or health.is_catching_up:
             self._admission.add(Admission.CATALOG, CHECK_ANY, self._reject)
         else:
             self._admission.remove(Admission.CATALOG)
         if blocking.pauses.active and (health.is_isolated or not self._is_starting) and self._is_paused:
-            self._bus.reactor.continue_later(self)
+            self._reactor.continue_later(self)
 
     def on_time_slice(self) -> None:
-        self._bus.blocking.unpause(PausePurpose.CATALOG)
+        self._blocking.unpause(PausePurpose.CATALOG)
 
     @property
     def _is_paused(self) -> bool:
-        return self._bus.blocking.pauses.has(PausePurpose.CATALOG)
+        return self._blocking.pauses.has(PausePurpose.CATALOG)
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         uses_data = command.is_data_command or command.name in ("sync", "psync", "monitor")

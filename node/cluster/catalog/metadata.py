@@ -11,11 +11,15 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from pyredis_cluster.gossip.core import ClusterCore
+
+from ...execution.blocking import Blocking
+from ...execution.context import NodeContext
 from ...protocol.errors import CommandError
 from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import HISTORY_BITS, Changes, Metadata
-from ..bus import Bus
+from ..routing import ClusterRouter
 from .agreement import Plan
 from .model import METADATA, Catalog, Writes
 
@@ -64,10 +68,12 @@ class SharedMetadata:
         errors: Why a database differs, by its name.
     """
 
-    def __init__(self, bus: Bus) -> None:
+    def __init__(self, core: ClusterCore, context: NodeContext, *, blocking: Blocking, router: ClusterRouter) -> None:
         self.errors: dict[str, str] = {}
-        self._bus = bus
-        self._context = bus.context
+        self._core = core
+        self._context = context
+        self._blocking = blocking
+        self._router = router
         self._cache: tuple[Catalog, dict[int, Metadata]] = Catalog(), {}
 
     def _read(self, catalog: Catalog, index: int) -> Metadata:
@@ -78,7 +84,7 @@ class SharedMetadata:
 
     def flush(self, catalog: Catalog, database: Database) -> None:
         has_entries = database.metadata.entries or catalog.select(METADATA, database.index)
-        if has_entries and self._bus.router.is_in_shard(database.home_slot):
+        if has_entries and self._router.is_in_shard(database.home_slot):
             flushed = Metadata(find_version(catalog, database.index) | _FLUSHED)
             metadata.replace(database, flushed, self._context.journal)
 
@@ -87,13 +93,13 @@ class SharedMetadata:
         return self._context.state.is_replica or not version or database.metadata.version & ~_FLUSHED == version
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
-        for database in () if self._bus.core.myself.is_witness else self._context.keyspace.databases:
+        for database in () if self._core.myself.is_witness else self._context.keyspace.databases:
             if find_version(catalog, database.index) not in (0, database.metadata.version):
                 yield f"the metadata of database {database.index}"
 
     def apply(self, catalog: Catalog) -> tuple[str, Plan] | None:
         """Update the databases. Return the summary and the plan of a change, if the catalog has to follow instead."""
-        core, databases, needed = self._bus.core, self._context.keyspace.databases, None
+        core, databases, needed = self._core, self._context.keyspace.databases, None
         stale = [each for each in databases if each.metadata != self._read(catalog, each.index)]
         self.errors = {}
         for database in stale if stale and self._can_write(catalog) else ():
@@ -111,9 +117,9 @@ class SharedMetadata:
         return needed
 
     def _can_write(self, catalog: Catalog) -> bool:
-        bus, state, core = self._bus, self._context.state, self._bus.core
-        if state.is_replica or state.is_stopping or core.myself.is_witness or bus.loading():
+        state, core = self._context.state, self._core
+        if state.is_replica or state.is_stopping or core.myself.is_witness or core.replication.loading():
             return False
-        is_frozen = self._context.expiry_rule.is_halted or bus.blocking.pauses.active or core.health.may_be_replaced
+        is_frozen = self._context.expiry_rule.is_halted or self._blocking.pauses.active or core.health.may_be_replaced
         is_behind = any(not node.failed for node in core.view.find_later_catalogs(catalog.stamp))
         return core.health.confirmed and not is_frozen and not is_behind

@@ -13,14 +13,16 @@ from pyredis_cluster.gossip.model import effects
 
 from ...execution.acl.users import Users
 from ...execution.client import Client
+from ...execution.context import NodeContext
+from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError, as_text
 from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import Changes
-from ..bus import Bus
+from ..driver import CoreDriver
 from ..handshake import Purpose
+from ..streams import BusStreams
 from .agreement import FROZEN, Agreement, Plan
-from .catching_up import CatchingUp
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
 from .model import BACKUP, Catalog, Writes
 from .settings import SharedSettings, SharedUsers
@@ -58,22 +60,34 @@ class _Request:
 class CatalogService:
     """Await `run`, and call `cron` regularly."""
 
-    def __init__(self, bus: Bus, store: CatalogStore, settings: SharedSettings, users: Users) -> None:
-        self.users = SharedUsers(bus.context.config, users, store.saved.catalog)
-        self._bus = bus
-        self._reactor = bus.reactor
+    def __init__(
+        self,
+        driver: CoreDriver,
+        context: NodeContext,
+        *,
+        reactor: Reactor,
+        streams: BusStreams,
+        store: CatalogStore,
+        settings: SharedSettings,
+        users: Users,
+        shared_metadata: SharedMetadata,
+        is_loading: Callable[[], bool],
+    ) -> None:
+        self.users = SharedUsers(context.config, users, store.saved.catalog)
+        self._driver = driver
+        self._context = context
+        self._is_loading = is_loading
+        self._reactor = reactor
         self._settings = settings
-        self._metadata = SharedMetadata(bus)
-        self._agreement = Agreement(bus, store, self._on_learned)
+        self._metadata = shared_metadata
+        self._agreement = Agreement(driver, store, reactor=reactor, streams=streams, on_learned=self._on_learned)
         self._requests, self._unstarted = trio.open_memory_channel[_Request](2 * PENDING_MAX)
         self._admin_queue, self._metadata_queue = _Queue(), _Queue()
         self._logged_history = self.catalog.history
         self._logged_errors: dict[str, str] = {}
-        bus.streams.handlers[Purpose.CATALOG] = self._agreement.serve
-        bus.handle(effects.CatalogsChanged, lambda effect: self._agreement.wake())
-        bus.after_effects.append(CatchingUp(bus, users).update)
-        bus.handle(effects.DropCatalog, lambda effect: self._drop())
-        bus.router.on_refresh.append(self._apply_metadata_soon)
+        streams.handlers[Purpose.CATALOG] = self._agreement.serve
+        driver.handle(effects.CatalogsChanged, lambda effect: self._agreement.wake())
+        driver.handle(effects.DropCatalog, lambda effect: self._drop())
 
     @property
     def catalog(self) -> Catalog:
@@ -93,7 +107,7 @@ class CatalogService:
 
     def _plan_if_member(self, plan: Plan, catalog: Catalog) -> Writes:
         # 1. A member loses its files. 2. Being alone, it is a majority. 3. It joins again, and drops its catalog.
-        if not catalog.stamp.version and not any(node.owned for node in self._bus.core.nodes.values()):
+        if not catalog.stamp.version and not any(node.owned for node in self._driver.core.nodes.values()):
             raise CommandError("This node has not joined a cluster with slots. Nothing was changed", "CLUSTERDOWN")
         return plan(catalog)
 
@@ -164,7 +178,7 @@ class CatalogService:
 
     def flush(self, database: Database) -> None:
         self._metadata.flush(self.catalog, database)
-        self._apply_metadata_soon()
+        self.apply_metadata_soon()
 
     # Putting the catalog into effect
 
@@ -172,26 +186,26 @@ class CatalogService:
         oldest = self.catalog.stamp.version - len(self.catalog.history) + 1
         for version, (change_id, summary) in enumerate(self.catalog.history.items(), oldest):
             if change_id not in self._logged_history:
-                self._bus.report("notice", f"Catalog: {summary} (version {version}).")
+                self._driver.report("notice", f"Catalog: {summary} (version {version}).")
         self._logged_history = self.catalog.history
         if self.catalog.stamp.version:
             self._reactor.update_clock()
             self._reactor.batch(self._apply)
 
     def _apply(self) -> None:
-        self.users.apply(self.catalog, was_away=self._bus.core.health.is_catching_up)
+        self.users.apply(self.catalog, was_away=self._driver.core.health.is_catching_up)
         self._apply_settings()
         self.on_time_slice()
 
     def _apply_settings(self) -> None:
-        self._settings.apply(self.catalog, is_loading=self._bus.loading() or self._bus.replication.async_loading)
+        self._settings.apply(self.catalog, is_loading=self._is_loading())
 
-    def _apply_metadata_soon(self) -> None:
+    def apply_metadata_soon(self) -> None:
         if self.catalog.stamp.version:
             self._reactor.continue_later(self)
 
     def on_time_slice(self) -> None:
-        needed = self._metadata.apply(self.catalog) if self._bus.scripting.running is None else None
+        needed = self._metadata.apply(self.catalog) if self._driver.can_take_input else None
         pending = self._metadata_queue.pending
         if needed and len(pending) < PENDING_MAX and all(each.summary != needed[0] for each in pending):
             self._submit(self._metadata_queue, *needed)
@@ -202,11 +216,11 @@ class CatalogService:
         self.on_time_slice()
         errors = self._settings.errors | self.users.errors | self._metadata.errors
         for name in errors.keys() - self._logged_errors:
-            self._bus.report("warning", f"Cannot apply {name} from the catalog: {errors[name]}")
+            self._driver.report("warning", f"Cannot apply {name} from the catalog: {errors[name]}")
         self._logged_errors = errors
 
     def _drop(self) -> None:
-        context = self._bus.context
+        context = self._context
         self._agreement.learn(Catalog())
         self.users.apply(self.catalog, was_away=False)
         self._apply_settings()
@@ -218,7 +232,7 @@ class CatalogService:
 
     def backup_fields(self) -> dict[str, int]:
         """Return the fields for INFO cluster. The age is missing until a backup has been recorded."""
-        context = self._bus.context
+        context = self._context
         fields = {"cluster_backup_max_age_seconds": context.config.cluster_backup_max_age}
         if entry := self.catalog.entries.get((BACKUP,)):
             fields["cluster_last_backup_age_seconds"] = max(0, context.clock.real_unix_ms // 1000 - int(entry.value))

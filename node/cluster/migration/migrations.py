@@ -218,7 +218,7 @@ class Migrations:
 
     def _log_event(self, job: Job, kind: str, outcome: str) -> None:
         text = f"Migration of {len(job.slots)} slots (first: {job.slots[0]}) to node {job.target_id} {outcome}."
-        self.cluster.bus.events.add(kind, text)
+        self.cluster.driver.events.add(kind, text)
 
     @property
     def has_snapshot_child(self) -> bool:

@@ -30,7 +30,7 @@ from ...networking.link import Link, LinkError
 from ...networking.outgoing import Address, Connector, DisconnectReason
 from ...persistence.checkpoints import CHECKPOINT_TIMEOUT_MS
 from ...protocol.errors import CommandError
-from ..bus import STALE_EPOCH
+from ..driver import STALE_EPOCH
 from .job import Job, JobState
 from .pacing import RateLimit, WriteThrottle
 from .snapshot import PIPELINE_BYTES, ForkedSnapshot, Pipeline, take_small_snapshot

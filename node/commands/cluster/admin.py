@@ -83,10 +83,10 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
             raise CommandError(f"Invalid bus port specified: {as_text(args[4])}")
     host = as_text(args[2])
     with suppress(ValueError):  # `meet` reports an invalid address.
-        if not cluster.bus.allows_peer(str(ip_address(host))):
+        if not server.bus_secret.allows_peer(str(ip_address(host))):
             raise CommandError(ONLY_LOOPBACK)
-    with cluster.bus.changing() as core:
-        admin.meet(core, host, port, bus_port, cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        admin.meet(core, host, port, bus_port, cluster.driver.now_ms())
     return OK
 
 
@@ -106,13 +106,13 @@ def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     def attempt() -> None:
         nonlocal is_checked
         if not is_checked:
-            admin.require_no_imported_keys(cluster.core, node_id, cluster.bus.now_ms())
+            admin.require_no_imported_keys(cluster.core, node_id, cluster.driver.now_ms())
             is_checked = True
         node = cluster.core.nodes.get(node_id)
-        admin.forget(cluster.core, node_id, cluster.bus.now_ms())
+        admin.forget(cluster.core, node_id, cluster.driver.now_ms())
         if node is not None:
             caller = f"User {as_text(client.user.name)} at {as_text(client.peer)}"
-            cluster.bus.report("notice", f"{caller} removed node {node.label}.")
+            cluster.driver.report("notice", f"{caller} removed node {node.label}.")
 
     return cluster.run_when_answered(client, args, attempt)
 
@@ -126,8 +126,8 @@ def replicate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     has_keys = _has_keys(client)
-    with cluster.bus.changing() as core:
-        admin.replicate(core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        admin.replicate(core, as_text(args[2]), has_keys=has_keys, now_ms=cluster.driver.now_ms())
     return OK
 
 
@@ -146,8 +146,8 @@ def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         raise SyntaxError_
     if not mode and server.state.is_replica and (rejection := server.append_only.rejection) is not None:
         raise rejection
-    with cluster.bus.changing() as core:
-        admin.failover(core, mode.decode(), cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        admin.failover(core, mode.decode(), cluster.driver.now_ms())
     return OK
 
 
@@ -165,9 +165,9 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if mode not in (b"hard", b"soft"):
         raise SyntaxError_
     hard, has_keys = mode == b"hard", _has_keys(client)
-    with cluster.bus.changing() as core:
+    with cluster.driver.changing() as core:
         admin.require_spare_replica(core)
-        admin.reset(core, hard=hard, has_keys=has_keys, now_ms=cluster.bus.now_ms())
+        admin.reset(core, hard=hard, has_keys=has_keys, now_ms=cluster.driver.now_ms())
     return OK
 
 
@@ -179,8 +179,8 @@ def bump_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     cluster = server.cluster
-    with cluster.bus.changing() as core:
-        bumped = admin.bump_epoch(core, cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        bumped = admin.bump_epoch(core, cluster.driver.now_ms())
     return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
 
 
@@ -193,8 +193,8 @@ def set_config_epoch(server: DataNode, client: Client, args: list[bytes]) -> byt
     """
     cluster = server.cluster
     epoch = parse_integer(args[2])
-    with cluster.bus.changing() as core:
-        admin.set_config_epoch(core, epoch, cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        admin.set_config_epoch(core, epoch, cluster.driver.now_ms())
     return OK
 
 
@@ -206,7 +206,7 @@ def save_config(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1)
     """
     try:
-        server.cluster.bus.save()
+        server.cluster.driver.save()
     except OSError as error:
         raise CommandError(f"error saving the cluster node config: {error.strerror}") from None
     return OK
@@ -219,7 +219,7 @@ def _add(server: DataNode, client: Client, args: list[bytes], slots: list[int]) 
     cluster = server.cluster
     checkpoint = _save_empty_slots(server, client, slots)
     return cluster.run_when_answered(
-        client, args, lambda: admin.add_slots(cluster.core, slots, cluster.bus.now_ms()), checkpoint
+        client, args, lambda: admin.add_slots(cluster.core, slots, cluster.driver.now_ms()), checkpoint
     )
 
 
@@ -231,8 +231,8 @@ def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Che
 
 
 def _delete(cluster: Cluster, slots: list[int]) -> bytes:
-    with cluster.bus.changing() as core:
-        admin.del_slots(core, slots, cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        admin.del_slots(core, slots, cluster.driver.now_ms())
     return OK
 
 
@@ -285,8 +285,8 @@ def flush_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     has_keys = _has_keys(client)
-    with cluster.bus.changing() as core:
-        admin.flush_slots(core, has_keys=has_keys, now_ms=cluster.bus.now_ms())
+    with cluster.driver.changing() as core:
+        admin.flush_slots(core, has_keys=has_keys, now_ms=cluster.driver.now_ms())
     return OK
 
 
@@ -301,7 +301,7 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     core = cluster.core
-    with cluster.bus.changing():
+    with cluster.driver.changing():
         admin.require_primary(core)
     slot = parse_slot(args[2])
     action = args[3].lower()
@@ -309,7 +309,7 @@ def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if action == b"stable" and len(args) == 4:
         if slot in core.slot_map.importing:
             _require_no_keys_in_other_databases(client, slot)
-        with cluster.bus.changing():
+        with cluster.driver.changing():
             admin.set_slot_stable(core, slot)
     elif action == b"migrating" and len(args) == 5:
         return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
@@ -362,7 +362,7 @@ def _start_importing(server: DataNode, slot: int, node_id: str) -> None:
 
 
 def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> None:
-    core, now_ms = server.cluster.core, server.cluster.bus.now_ms()
+    core, now_ms = server.cluster.core, server.cluster.driver.now_ms()
     if node_id == core.myself.id:
         server.migrations.require_no_job([slot])
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):

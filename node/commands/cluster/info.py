@@ -50,18 +50,18 @@ def nodes(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     cluster = server.cluster
     tls = cluster.router.uses_tls(client)
-    return client.resp.verbatim(cluster.core.nodes_text(cluster.bus.wall_ms, tls=tls).encode())
+    return client.resp.verbatim(cluster.core.nodes_text(cluster.driver.wall_ms, tls=tls).encode())
 
 
 def _replicas(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     cluster = server.cluster
-    with cluster.bus.changing() as core:
+    with cluster.driver.changing() as core:
         node = admin.require_node(core, as_text(args[2]))
     if not node.is_primary:
         raise CommandError("The specified node is not a master")
     replicas = cluster.core.member_index.replicas_of(node.id)
     tls = cluster.router.uses_tls(client)
-    return bulk_array([cluster.core.describe(other, cluster.bus.wall_ms, tls=tls).encode() for other in replicas])
+    return bulk_array([cluster.core.describe(other, cluster.driver.wall_ms, tls=tls).encode() for other in replicas])
 
 
 @node_command("cluster|replicas", arity=3, flags="admin stale", since="5.0.0", group=GROUP, tips=NONDETERMINISTIC)
@@ -94,7 +94,7 @@ def count_failure_reports(server: DataNode, client: Client, args: list[bytes]) -
     Complexity: O(N) where N is the number of failure reports
     """
     cluster = server.cluster
-    with cluster.bus.changing() as core:
+    with cluster.driver.changing() as core:
         node = admin.require_node(core, as_text(args[2]))
     return integer(cluster.core.detector.report_count(node))
 
@@ -103,7 +103,7 @@ def count_failure_reports(server: DataNode, client: Client, args: list[bytes]) -
 
 
 def _offset(cluster: Cluster, node: ClusterNode) -> int:
-    return cluster.bus.offset() if node is cluster.core.myself else cluster.core.copies.offset_of(node)
+    return cluster.core.replication.offset() if node is cluster.core.myself else cluster.core.copies.offset_of(node)
 
 
 def _endpoint(server: DataNode, client: Client, node: ClusterNode) -> bytes:
@@ -215,7 +215,7 @@ def links(server: DataNode, client: Client, args: list[bytes]) -> bytes:
             fields = [
                 (b"direction", bulk(direction)),
                 (b"node", bulk(node.id.encode())),
-                (b"create-time", integer(cluster.bus.wall_ms(node.joined_at_ms))),
+                (b"create-time", integer(cluster.driver.wall_ms(node.joined_at_ms))),
                 (b"events", bulk(b"rw" if direction == b"to" else b"r")),
                 (b"send-buffer-allocated", integer(0)),
                 (b"send-buffer-used", integer(0)),
@@ -234,7 +234,7 @@ def info(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Returns information about the state of a node.
     Complexity: O(1)
     """
-    fields = info_fields(server.cluster)
+    fields = info_fields(server.cluster.core, is_listening=server.bus.listening)
     return client.resp.verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode())
 
 
@@ -247,7 +247,7 @@ def events(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     if len(args) > 3:
         raise SyntaxError_
-    found = server.cluster.bus.events.after(parse_integer(args[2]) if len(args) == 3 else 0)
+    found = server.cluster.driver.events.after(parse_integer(args[2]) if len(args) == 3 else 0)
     return array(
         [
             array(

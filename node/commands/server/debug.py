@@ -311,7 +311,7 @@ def _pause_cron(server: Server, client: Client, args: list[bytes]) -> bytes:
 @subcommand(DataNode, "DROP-CLUSTER-PACKET-FILTER packet-type", 3)
 def _drop_cluster_packet_filter(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Drop incoming cluster bus messages of a Redis packet type (0 is PING). -1 drops none, and -2 drops all."""
-    server.cluster.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
+    server.bus.filtered = _PACKET_TYPES.get(parse_integer(args[2]), frozenset())
     return OK
 
 

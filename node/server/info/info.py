@@ -135,8 +135,9 @@ def _persistence(server: DataNode) -> Fields:
 def _cluster(server: DataNode) -> Fields:
     fields = {"cluster_enabled": int(server.config.cluster_enabled), **server.observation.cluster_fields()}
     if server.catalog is not None:
-        bus = server.cluster.bus
-        fields |= bus.durability.info_fields() | health_fields(bus) | peer_fields(bus)
+        core = server.cluster.core
+        fields |= server.cluster.durability.info_fields()
+        fields |= health_fields(core, is_listening=server.bus.listening) | peer_fields(core)
         fields |= server.catalog.backup_fields()
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
         fields["cluster_has_persistence"] = int(server.append_only.is_node_persistent)

@@ -247,7 +247,7 @@ def families(server: Server) -> Iterator[Metric]:
     yield from _commands(server)
     yield from _events(server)
     if isinstance(server, DataNode) and server.config.cluster_enabled:
-        cluster_info = info_fields(server.cluster)
+        cluster_info = info_fields(server.cluster.core, is_listening=server.bus.listening)
         fields |= cluster_info
         yield from _cluster(server, cluster_info)
         yield from _durability(fields)

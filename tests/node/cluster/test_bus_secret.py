@@ -98,8 +98,8 @@ def test_catalog_without_a_secret_refuses_users_and_passwords(world: World) -> N
 @pytest.mark.parametrize("liars", [1, 2])
 @without_secret
 def test_peers_cannot_give_users_to_a_node_without_a_secret(world: World, liars: int) -> None:
-    lying, may_hold = [node.data.cluster.bus for node in world.data_nodes[:liars]], Agreement._may_hold
-    patch.object(Agreement, "_may_hold", lambda self, keys: self._bus in lying or may_hold(self, keys)).start()
+    lying, may_hold = [node.data.cluster.driver for node in world.data_nodes[:liars]], Agreement._may_hold
+    patch.object(Agreement, "_may_hold", lambda self, keys: self._driver in lying or may_hold(self, keys)).start()
     with suppress(NodeRefused):
         world.data_nodes[0].call("CATALOG", "SET", "users", "user intruder on", timeout_ms=10_000)
     world.scheduler.sleep(2)

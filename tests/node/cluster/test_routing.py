@@ -40,8 +40,12 @@ class ClusterNode:
         self.core.merge(NodeRecord(OTHER, 1, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 2, THEIRS, 0))
         self.core.merge(NodeRecord(REPLICA, 1, "127.0.0.3", 7002, 17002, "", "", "b" * 40, OTHER))
         self.core.change_self(ip="127.0.0.1", slots=MINE, config_epoch=1)
-        self.cluster.bus.apply_effects()
+        self.cluster.driver.apply_effects()
         self.client = self.server.create_client()
+
+    def close(self) -> None:
+        self.server.bus.close()
+        self.cluster.driver.close()
 
     def ask(self, *args: bytes | str | int, client: Client | None = None) -> Any:
         client = client or self.client
@@ -64,7 +68,7 @@ def node(tmp_path: Path) -> Iterator[ClusterNode]:
     yield found
     if found.server.replication.link is not None:
         found.server.replication.link.close()
-    found.cluster.bus.close()
+    found.close()
 
 
 def key_in(mask: int, tail: str = "") -> str:
@@ -113,7 +117,7 @@ def test_loaded_keys_of_a_foreign_slot_are_purged_unless_it_is_importing(node: C
     node.server.keyspace.databases[0].set(THERE.encode(), b"half of a value")
     if is_open:
         node.ask("CLUSTER", "SETSLOT", THERE_SLOT, "IMPORTING", OTHER)
-    node.server.cluster.bus.on_data_loaded()
+    node.server._data_effects.on_data_loaded()
     node.server.migrations.purge.run_slice()
     assert node.ask("DBSIZE") == is_open
 
@@ -150,7 +154,7 @@ def test_a_slot_lost_between_multi_and_exec_is_redirected(node: ClusterNode) -> 
     node.core.merge(
         NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0)
     )
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
 
@@ -159,7 +163,7 @@ def test_a_transaction_of_a_demoted_primary_is_redirected_not_aborted(node: Clus
     assert node.ask("SET", HERE, "v") == b"QUEUED"
     other = NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "b.example", "", "b" * 40, "", 9, slot_set.ALL_SLOTS, 0)
     node.core.merge(other)
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     assert node.server.state.is_replica
     assert node.error("EXEC") == f"MOVED {HERE_SLOT} 127.0.0.2:7001"
 
@@ -175,7 +179,7 @@ def test_shard_channels_keep_their_slots_in_an_unsharded_database(tmp_path: Path
         assert node.error(*command).startswith(f"MOVED {key_slot(b'a')} ")
     node.ask("MULTI")
     assert node.error("SPUBLISH", "a", "lost").startswith("MOVED")
-    node.cluster.bus.close()
+    node.close()
 
 
 @pytest.fixture
@@ -183,7 +187,7 @@ def multi_database_node(tmp_path: Path, plane: str) -> Iterator[ClusterNode]:
     """Yield a node whose databases 0 and 1 are sharded, and whose others are not."""
     found = ClusterNode(tmp_path, cluster_databases="16", cluster_unsharded_databases="2-15")
     yield found
-    found.cluster.bus.close()
+    found.close()
 
 
 LOCAL_DATABASE = next(index for index in range(2, 16) if MINE >> pinned_slot_of(index) & 1)
@@ -261,7 +265,7 @@ def test_watch_fails_when_the_slot_of_a_missing_key_moves(node: ClusterNode) -> 
     node.ask("WATCH", "b")
     claim = replace(node.core.nodes[OTHER].record, version=2, slots=THEIRS | 1 << key_slot(b"b"))
     node.core.merge(claim)
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     assert transact(node, "PING")[-1] is None
 
 
@@ -289,7 +293,7 @@ def test_keyless_script_is_redirected_to_the_owner_of_an_unsharded_database(tmp_
     assert node.ask("EVAL", "return 1", 0) == 1
     node.ask("SELECT", homes[there])
     assert node.error("EVAL", "return 1", 0) == f"MOVED {there} 127.0.0.2:7001"
-    node.cluster.bus.close()
+    node.close()
 
 
 def test_asking_lasts_for_a_whole_transaction(node: ClusterNode) -> None:
@@ -327,8 +331,8 @@ def test_an_unassigned_slot_is_down(node: ClusterNode) -> None:
 
 def test_unreleased_slot_allows_reads_but_not_writes(node: ClusterNode) -> None:
     slot = key_slot(THERE.encode())
-    admin.claim_slots(node.core, 1 << slot, 9, node.cluster.bus.now_ms())
-    node.cluster.bus.apply_effects()
+    admin.claim_slots(node.core, 1 << slot, 9, node.cluster.driver.now_ms())
+    node.cluster.driver.apply_effects()
     assert node.ask("GET", THERE) is None
     assert node.error("SET", THERE, "x") == "CLUSTERDOWN Hash slot not served"
     node.ask("CLIENT", "PAUSE", 1000, "WRITE")
@@ -336,14 +340,14 @@ def test_unreleased_slot_allows_reads_but_not_writes(node: ClusterNode) -> None:
     node.server.dispatcher.run(waiting, [[b"SET", THERE.encode(), b"x"]])
     assert (waiting.out, waiting.blocked is not None) == (b"", True)
     node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 2, THEIRS & ~(1 << slot), 0))
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     node.ask("CLIENT", "UNPAUSE")
     assert node.ask("SET", THERE, "x") == b"OK"
 
 
 def test_down_cluster_serves_reads_only_if_configured(node: ClusterNode) -> None:
     node.core.merger.mark_failed(node.core.nodes[OTHER], origin=False)
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     assert node.error("GET", HERE) == "CLUSTERDOWN The cluster is down"
     node.ask("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
     assert node.ask("GET", HERE) is None
@@ -369,7 +373,7 @@ def test_replica_serves_reads_after_readonly(node: ClusterNode) -> None:
 def test_blocked_client_is_redirected_when_its_slot_moves(node: ClusterNode) -> None:
     assert node.ask("BLPOP", HERE, 0) is False
     node.core.merge(NodeRecord(OTHER, 2, "127.0.0.2", 7001, 17001, "", "", "b" * 40, "", 9, THEIRS | 1 << HERE_SLOT, 0))
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     assert bytes(node.client.out) == f"-MOVED {HERE_SLOT} 127.0.0.2:7001\r\n".encode()
 
 
@@ -448,12 +452,12 @@ def test_a_second_node_on_the_same_file_is_refused(node: ClusterNode, tmp_path: 
 def test_restarted_node_keeps_its_identity(tmp_path: Path) -> None:
     first = ClusterNode(tmp_path)
     name = first.cluster.my_id
-    first.cluster.bus.close()
+    first.close()
     second = ClusterNode(tmp_path)
     assert second.cluster.my_id == name
     assert {OTHER, REPLICA} <= set(second.core.nodes)
     assert not second.core.health.ok, "it has to hear a majority before it serves"
-    second.cluster.bus.close()
+    second.close()
 
 
 def test_cluster_reset_is_queued_in_a_transaction(node: ClusterNode) -> None:
@@ -468,9 +472,9 @@ def test_only_the_cores_clock_ends_a_failovers_pause(node: ClusterNode) -> None:
     core, blocking = node.core, node.server.blocking
     core.merge(NodeRecord("d" * 40, 1, "127.0.0.4", 7003, 17003, "", "", core.myself.record.shard_id, core.myself.id))
     core.election.pause.on_start(core.nodes["d" * 40], Mock(body=(1,), offset=0))
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     blocking.expire(node.server.clock.monotonic_ms + 1000 * MANUAL_PAUSE_MS)
     assert blocking.pauses.active
     core.tick(core.now_ms + MANUAL_PAUSE_MS)
-    node.cluster.bus.apply_effects()
+    node.cluster.driver.apply_effects()
     assert not blocking.pauses.active

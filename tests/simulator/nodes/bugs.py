@@ -103,7 +103,7 @@ BUGS = {
     "torn-nodes-conf": Bug(
         "host.files:write_atomically", "HOST.sync_file(fd)", "durable and HOST.sync_file(fd)", _has_shards
     ),
-    "unsaved-vote": Bug("cluster.bus:Bus._persist", "effect.durable", "False", _has_shards),
+    "unsaved-vote": Bug("cluster.driver:CoreDriver._persist", "effect.durable", "False", _has_shards),
     "stale-aof": Bug(
         "server.startup:Loader._compare_files",
         "find_latest(files, rdb_path)",
@@ -163,7 +163,7 @@ BUGS = {
         lambda settings: settings.has_aof and settings.replicas,
     ),
     "failover-without-pause": Bug(
-        "cluster.bus:Bus._pause_writes",
+        "cluster.data_effects:DataEffects._pause_writes",
         "self.blocking.pause(PausePurpose.FAILOVER, until_ms, writes_only=True)",
         "pass",
         lambda settings: settings.is_cluster and settings.replicas and not settings.is_sync,
@@ -223,7 +223,7 @@ BUGS = {
         "damage-file",
     ),
     "empty-primary-leads": Bug(
-        "cluster.bus:Bus.is_persistent",
+        "cluster.local_data:LocalData.is_persistent",
         "return bool",
         "return not bool",
         lambda settings: settings.is_cluster and settings.has_aof and settings.replicas == 1 and not settings.is_sync,

@@ -55,7 +55,7 @@ class ElectionAudit:
         if (kind := read_kind(data)) not in _BALLOT_KINDS:
             return
         is_sync = self._world.settings.is_sync  # Only that mode needs durable promises, and a change of it voids them.
-        match kind, decode(data, node.data.cluster.bus.keyring).body:
+        match kind, decode(data, node.data.bus_secret.keyring).body:
             case Kind.AUTH_ACK, (epoch,):
                 self._check_vote(node, target, epoch)
             case Kind.PREPARE, (shard, epoch, _):

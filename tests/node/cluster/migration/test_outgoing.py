@@ -326,7 +326,7 @@ def test_a_node_that_became_a_replica_takes_no_epoch(world: World) -> None:
 @on_cluster(replicas=1, is_sync=True)
 def test_handoff_waits_until_the_sources_own_epoch_is_confirmed(world: World) -> None:
     def bump_epoch() -> None:
-        with source.data.cluster.bus.changing() as core:
+        with source.data.cluster.driver.changing() as core:
             core.config_epoch.raise_epoch(core.current_epoch + 1, 0)
 
     source = world.nodes[1]

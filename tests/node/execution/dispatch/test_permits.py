@@ -62,7 +62,7 @@ def run(node: Node | ClusterNode, seed: int) -> tuple[list[object], int]:
         history.append((args, bytes(client.out), client.flags))
         client.out.clear()
     if isinstance(node, ClusterNode):
-        node.cluster.bus.close()
+        node.close()
     counts = [(each.name, each.calls, each.rejected, each.failed) for each in server.table.each()]
     return [*history, *recorder.commands, *counts], permitted
 

@@ -128,7 +128,7 @@ def replace_a_source(run: Injection) -> None:
 
 def _forge(sender: Node, epoch: int) -> Iterator[bytes]:
     """Yield datagrams that would raise the recipient's epoch or get a reply, but for one defect each."""
-    keyring, myself = sender.data.cluster.bus.keyring, sender.core.myself
+    keyring, myself = sender.data.bus_secret.keyring, sender.core.myself
     message = Message(Kind.PING, myself.id, myself.boot, 1 << 40, epoch, 0, None, (1, bytes(16)))
     valid = encode(message, keyring)
     yield from (valid[:-1], valid[:10], b"\0" + valid[1:], valid + bytes(1400))

@@ -1,0 +1,68 @@
+"""What the cluster core may ask about this node's data."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
+
+from ..execution.context import NodeContext
+from ..replication.replication import Replication
+from .driver import CoreDriver
+
+
+class LocalData(LocalReplication):
+    """Reads the state of the keyspace, the journal and replication.
+
+    Attributes:
+        has_loaded: Whether the load at startup has ended.
+    """
+
+    def __init__(self, context: NodeContext, replication: Replication, is_handing_off: Callable[[], bool]) -> None:
+        self.has_loaded = False
+        self._context = context
+        self._journal = context.journal
+        self._replication = replication
+        self._is_handing_off = is_handing_off
+
+    def offset(self) -> int:
+        return self._replication.offset
+
+    def position(self) -> tuple[str, int, int, int]:
+        return self._journal.epoch.position(self.offset())
+
+    def loading(self) -> bool:
+        # The first datagrams are sent before loading starts.
+        return not self.has_loaded or self._context.state.is_loading
+
+    def in_sync(self) -> bool:
+        return self._replication.link_up
+
+    def is_handing_off(self) -> bool:
+        return self.has_loaded and self._is_handing_off()  # The core may ask before the migrations exist.
+
+    def open_slots(self) -> dict[int, OpenSlot]:
+        return self._journal.open_slots.by_slot
+
+    def is_damaged(self) -> bool:
+        return self._context.state.is_damaged
+
+    def is_persistent(self) -> bool:
+        return bool(self._context.config.appendonly or self._context.config.save)
+
+    def has_disk_error(self) -> bool:
+        return self._replication.append_only.error is not None or self._replication.persistence.rejects_writes
+
+    def has_partial_transaction(self) -> bool:
+        return self._journal.has_partial_transaction
+
+    def age_ms(self) -> float:
+        link = self._replication.link
+        if link is None:
+            return 0.0
+        since_ms = link.last_io_ms if self._replication.link_up else link.down_since_ms
+        return max(0.0, CoreDriver.now_ms() - since_ms)
+
+    def count_keys(self, slot: int | None) -> int:
+        keyspace = self._context.keyspace
+        return sum(map(len, keyspace.databases)) if slot is None else keyspace.count_in_slot(slot)
