@@ -11,7 +11,6 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 from .core import ClusterCore
-from .failover.manual import MANUAL_TIMEOUT_MS
 from .model.effects import DropData, SlotMapChanged
 from .model.errors import AnswerPending, ClusterError, StaleEpoch
 from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode, NodeRecord, is_valid_host, random_id
@@ -19,7 +18,6 @@ from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import drop_moves
 from .ownership.key_migration import ANY_SLOT
-from .ownership.voting import VOTE_HOLD_MS
 
 _KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
@@ -182,9 +180,10 @@ def failover(core: ClusterCore, mode: str, now_ms: float) -> None:
         raise ClusterError("Master is down or failed, please use CLUSTER FAILOVER FORCE")
     if mode == "takeover":
         _require_async(core, "TAKEOVER bypasses the agreement on the in-sync set")
-    if mode and not core.leadership.may_fail_over():
+    is_forced = bool(mode) and (core.leadership.is_forced or not core.leadership.may_fail_over())
+    if is_forced:
         _require_async(core, "This replica is not in sync")
-        core.leadership.allow_data_loss(MANUAL_TIMEOUT_MS)
+    core.leadership.is_forced = is_forced
     if mode == "takeover":
         core.outbox.log("notice", "Taking over the master (user request).")
         core.election.take_over(primary)
@@ -522,7 +521,7 @@ def _require_uncontested(core: ClusterCore, primary: ClusterNode) -> None:
 
     Reserved epochs cannot do that, but admin commands take epochs without a vote.
     """
-    if core.now_ms - primary.contested_at_ms < VOTE_HOLD_MS:
+    if core.voter.is_contested(primary):
         raise ClusterError(f"A replica of {primary.id} asks for votes to take its place, try again later")
 
 

@@ -42,7 +42,7 @@ from .model.interfaces import LocalReplication, Rng
 from .model.member import NEVER, Address, ClusterNode, NodeRecord, check_step
 from .model.messages import EPOCH_FIELDS, Keyring, Kind, Message
 from .model.nodes_conf import SavedState
-from .model.position import CopyStatus
+from .model.position import CANDIDATE, CopyStatus
 from .model.protocol import PROTOCOL_VERSION
 from .model.view import ClusterView
 from .ownership.config_epoch import ConfigEpoch
@@ -93,7 +93,7 @@ class ClusterCore:
         self.config: Final = config
         self.rng = rng
         self.replication = replication
-        self.clock = clock = Clock(now_ms)
+        self.clock = clock = Clock(config, now_ms)
         self.view = view = ClusterView(replace(myself, boot=new_boot(rng), protocol=PROTOCOL_VERSION))
         self.outbox = outbox = Outbox(rng, clock, view, self._copy_status)
         self.myself, self.nodes, self.failed = view.myself, view.nodes, view.failed
@@ -111,7 +111,9 @@ class ClusterCore:
         self.copies = copies = Copies(config, rng, replication, clock, view, outbox, registry, self._may_be_leading)
 
         self.handoff = handoff = SlotHandoff(replication, clock, view, outbox, registry, self.start_convergence_check)
-        self.voter = voter = Voter(clock, view, outbox, registry, handoff, saved, restarted=has_restarted)
+        self.voter = voter = Voter(
+            clock, view, outbox, registry, detector, handoff, saved, self._is_standing, restarted=has_restarted
+        )
         self.reservation = EpochReservation(rng, clock, view, outbox, handoff, voter)
         self.config_epoch = ConfigEpoch(view, records, handoff, self.reservation)
         self.key_migration = KeyMigration(rng, replication, clock, view, outbox, health, handoff, self.config_epoch)
@@ -130,8 +132,8 @@ class ClusterCore:
         )  # fmt: skip
         pause = FailoverPause(replication, clock, view, outbox, health, copies, handoff, voter, self.leadership)
         self.election = Election(
-            config, rng, replication, clock, view, outbox, registry, detector, copies, handoff, voter, self.leadership,
-            self.roles, pause,
+            config, rng, replication, clock, view, outbox, registry, detector, health, copies, handoff, voter,
+            self.leadership, self.roles, pause,
         )  # fmt: skip
         self.replica_migration = ReplicaMigration(
             config, clock, view, outbox, registry, detector, health, self.copies, self.roles, self.election
@@ -175,7 +177,12 @@ class ClusterCore:
     # Callbacks, through which a component reaches one that is built on it
 
     def _copy_status(self) -> CopyStatus:
-        return self.copies.status()
+        status = self.copies.status()
+        status.flags |= CANDIDATE if self.election.is_standing else 0
+        return status
+
+    def _is_standing(self) -> bool:
+        return self.election.is_standing
 
     def _may_be_leading(self) -> bool:
         return self.leadership.may_be_leading
@@ -285,7 +292,7 @@ class ClusterCore:
         }
 
     def _on_vote_request(self, sender: ClusterNode, message: Message) -> None:
-        self.voter.on_request(sender, message, is_paused=self.election.pause.is_active)
+        self.voter.on_request(sender, message, active_pause=self.election.pause.nonce)
 
     def _on_ack(self, sender: ClusterNode, message: Message) -> None:
         requester = self.reservation if self.reservation.has_ballot(message.body[0]) else self.election
@@ -366,6 +373,7 @@ class ClusterCore:
         if lag_ms > LATE_MS:
             self.clock.is_dirty = True
             self.clock.expected_tick_ms = now_ms
+            self.clock.record_delay(lag_ms)
             absence_max_ms = self.config.node_timeout_ms - self.detector.period_ms()
             # A shorter stall is enough if this node was already isolated when it began.
             is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.view.majority()

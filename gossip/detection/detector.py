@@ -462,6 +462,8 @@ class Detector:
     def on_busy(self, sender: ClusterNode, message: Message) -> None:
         """Treat a BUSY notice as a reply. The sender enforces `cluster-busy-timeout`."""
         sender.busy_at_ms = self._clock.now_ms
+        if sender.ping_sent_ms != NEVER:
+            self._clock.record_delay(self._clock.now_ms - sender.ping_sent_ms)
         if not sender.failed and sender.refused_at_ms == NEVER:
             self._clear_suspicion(sender)
 

@@ -46,6 +46,7 @@ class ClaimConfirmation:
         """The config epoch and the slots that a majority has confirmed."""
         self._ballot: Ballot | None = None
         self._requested_slots = 0
+        self._saved_digest = -1
 
     # The primary
 
@@ -81,7 +82,7 @@ class ClaimConfirmation:
             for node in ballot.start_quorum_round():
                 self._outbox.send_to(node, Kind.CLAIM_REQUEST, body, rumors)
         is_hopeless = len(self._view.nodes) - len(self._view.failed) - len(ballot.refused) < ballot.quorum()
-        is_late = self._clock.now_ms - ballot.started_at_ms >= RENEW_AFTER_MS
+        is_late = self._clock.has_waited(ballot.started_at_ms, RENEW_AFTER_MS)
         needs_epoch = ballot.refused and (is_hopeless or is_late) and not self._handoff.is_in_progress()
         if needs_epoch and self._config_epoch.renew_epoch():
             self.tick()
@@ -98,7 +99,9 @@ class ClaimConfirmation:
         if (epoch, digest) != (sender.config_epoch, slots_digest(sender.owned)):
             self._outbox.send_to(sender, Kind.GOSSIP, (), slot_rumors(self._view, sender))
         elif membership == self._registry.membership_digest():
-            self._outbox.persist()
+            if self._saved_digest != self._view.digest:  # Requests may be repeated faster than a disk can save.
+                self._saved_digest = self._view.digest
+                self._outbox.persist()
             self._outbox.send_to(
                 sender, Kind.CLAIM_ANSWER, (epoch, digest, not self._voter.has_granted_later(sender)), ()
             )

@@ -4,14 +4,6 @@ In async mode an election is enough. A restarted primary, and every primary in s
 a new epoch, and then lets `recovery.rule` choose among the shard's copies. If a replica's copy wins, the primary asks
 it to take over and keeps its replicas from syncing. In sync mode the promises also bring the latest in-sync set, and
 the primary leads once a set of its own has been chosen.
-
-    From       To         When
-    idle       preparing  The primary needs an epoch.
-    preparing  idle       Async mode: it has the promises and its copy has won. It starts the epoch.
-    preparing  proposing  Sync mode: likewise, but it first proposes a set.
-    proposing  leading    A majority has accepted the set. The first one starts the epoch.
-    leading    proposing  A replica joins or leaves the set.
-    any        idle       It steps down to try a later epoch, or its role, its shard or the mode changes.
 """
 
 from __future__ import annotations
@@ -29,6 +21,7 @@ from ..model.member import BEHIND, COUNTER_MAX, ClusterNode, random_id
 from ..model.messages import Kind, Message
 from ..model.position import LEADING, NO_DATA
 from ..model.sync_set import FORMER, MEMBERS_MAX, SyncSet
+from ..model.transitions import Transitions
 from ..model.view import ClusterView
 from ..ownership.ballot import Ballot
 from ..ownership.key_migration import KeyMigration
@@ -76,11 +69,24 @@ class _Leading:
     chosen: SyncSet
 
 
+_State = _Idle | _Preparing | _Proposing | _Leading
+_TRANSITIONS: Final = Transitions[type](
+    {
+        # Any state becomes idle when the primary tries a later epoch, or its role, its shard or the mode changes.
+        _Idle: {_Idle, _Preparing},  # The primary needs an epoch.
+        _Preparing: {_Idle, _Proposing},  # Its copy has won. In async mode it starts the epoch, and is idle again.
+        _Proposing: {_Idle, _Leading},  # A majority has accepted the set. The first set starts the epoch.
+        _Leading: {_Idle, _Proposing},  # A replica joins or leaves the set.
+    }
+)
+
+
 class Leadership:
     """The proposer for this node's shard.
 
     Attributes:
         is_recovering: Whether this is a primary whose copy has not been chosen yet, so that it serves no data.
+        is_forced: Whether the operator has allowed this node to take over and lead without all committed writes.
         awaited: The copies that it is waiting for: to report, to become electable or to take over.
         halt_reason: Why this primary cannot commit in sync mode for the time being and must reject commands, or "".
     """
@@ -106,7 +112,7 @@ class Leadership:
         self._myself = view.myself
         self.followers = followers
         self.claims = claims
-        self._state: _Idle | _Preparing | _Proposing | _Leading = _Idle()
+        self._state: _State = _Idle()
         self._started: EpochStarted | None = None
         """The epoch that this primary writes under."""
 
@@ -115,11 +121,10 @@ class Leadership:
         self.awaited: list[Copy] = []
         self._is_outranked = False
         """Whether a replica has seen a later epoch than the started one."""
-        self._may_lose_data = False
-        """Whether the operator has allowed this primary to lead without all committed writes."""
+        self.is_forced = False
         self._may_drop_tail = False
         self._asked_at_ms = inf
-        self._forced_until_ms = self._nominate_at_ms = self._commit_from_ms = -inf
+        self._nominate_at_ms = self._commit_from_ms = -inf
 
         # What `tick` reports to the data plane.
         self.halt_reason = ""
@@ -188,18 +193,13 @@ class Leadership:
         self.followers.reset()
         self.claims.reset()
         self._waiting_since_ms = self._asked_at_ms = inf
-        self._may_lose_data = self._clock.now_ms < self._forced_until_ms and self._myself.is_primary
+        self.is_forced &= self._myself.is_primary
         self._set_behind(is_behind=False)
-
-    def allow_data_loss(self, timeout_ms: float) -> None:
-        """Let this replica lead after the forced failover that is starting, whatever data it has."""
-        self._forced_until_ms = self._clock.now_ms + timeout_ms
 
     def may_fail_over(self) -> bool:
         """Return whether this replica could lead after a failover without comparing copies."""
         registry = self._registry
-        is_forced = self._clock.now_ms < self._forced_until_ms
-        return registry.set_of(self._myself) is None or registry.is_intact() or is_forced
+        return registry.set_of(self._myself) is None or registry.is_intact() or self.is_forced
 
     def on_slots_lost(self, slots: int) -> None:
         """Withdraw the pending replies if some were computed under a claim that has now lost."""
@@ -251,8 +251,8 @@ class Leadership:
             self._key_migration.finish_inheriting()
         config_epoch = max(self._myself.config_epoch, self._copies.position().config_epoch)  # nodes.conf may be old.
         self._started = EpochStarted(self._myself.record.shard_id, config_epoch, epoch, self._may_drop_tail)
-        self.is_recovering = self._may_drop_tail = self._is_outranked = self._may_lose_data = False
-        self._forced_until_ms, self._asked_at_ms = -inf, inf
+        self.is_recovering = self._may_drop_tail = self._is_outranked = self.is_forced = False
+        self._asked_at_ms = inf
         self._outbox.emit(self._started)
 
     def _find_halt_reason(self) -> str:
@@ -297,24 +297,28 @@ class Leadership:
             else:
                 state.ballot = self._open_ballot(epoch)
 
+    def _enter(self, state: _State) -> None:
+        _TRANSITIONS.move(type(self._state), type(state))
+        self._state = state
+
     def _become_idle(self, not_before_ms: float = -inf) -> None:
-        self._state = _Idle(not_before_ms)
+        self._enter(_Idle(not_before_ms))
 
     def _become_preparing(self) -> None:
         taken = self._registry.promised_epoch(self._myself.record.shard_id)
         self._view.current_epoch = max(self._view.current_epoch, self._view.last_vote_epoch, taken) + 1
         self._asked_at_ms = min(self._asked_at_ms, self._clock.now_ms)
-        self._state = _Preparing(self._open_ballot(self._view.current_epoch))
+        self._enter(_Preparing(self._open_ballot(self._view.current_epoch)))
 
     def _become_proposing(self, sync_set: SyncSet) -> None:
-        self._state = _Proposing(self._open_ballot(sync_set.epoch), sync_set, self.chosen)
+        self._enter(_Proposing(self._open_ballot(sync_set.epoch), sync_set, self.chosen))
         self.followers.on_proposed(sync_set)
 
     def _become_leading(self, sync_set: SyncSet) -> None:
         if self.chosen is None:
             self.followers.epoch_offset = COUNTER_MAX
             self._start_epoch(sync_set.epoch)
-        self._state = _Leading(sync_set)
+        self._enter(_Leading(sync_set))
         self.followers.on_chosen(sync_set)
         self._outbox.log("notice", f"In-sync replicas: {', '.join(sync_set.in_sync_ids()[1:]) or 'none'}")
 
@@ -355,7 +359,7 @@ class Leadership:
                 self._step_down()
                 return
         if ballot.is_won() and self._health.confirmed:
-            if self._may_lose_data or (not self.is_recovering if known is None else registry.is_intact()):
+            if self.is_forced or (not self.is_recovering if known is None else registry.is_intact()):
                 self._take_over(ballot.epoch, known)
             else:
                 self._recover(ballot, known)
@@ -419,7 +423,7 @@ class Leadership:
             self._start_epoch(max(epoch, self._myself.config_epoch))
             self._become_idle()
             return
-        kept = () if known is None or self._may_lose_data else known.members
+        kept = () if known is None or self.is_forced else known.members
         members = [(self._myself.id, self._registry.incarnation)]
         for node_id, incarnation in kept:
             node = self._view.nodes.get(node_id)

@@ -1,7 +1,7 @@
 """The candidate's side of automatic and manual failovers. `voting` has the voter's side.
 
 This is Redis's epoch scheme with three changes. A replica that knows it has the most data starts at once. Voters
-send explicit rejections, so a lost election is retried after a short random delay instead of a timeout. When many
+send explicit rejections, so an election needs no timeout, and a lost one is retried after a short delay. When many
 primaries fail together, each shard uses its own epochs, so their elections do not compete.
 """
 
@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import takewhile
+from typing import Final
 
+from ..detection.cluster_state import Health
 from ..detection.detector import Detector
 from ..durability.leadership import Leadership
 from ..model.config import ClusterConfig
@@ -18,6 +20,7 @@ from ..model.member import NEVER, ClusterNode
 from ..model.messages import Kind, Message, Rumor, RumorKind
 from ..model.position import Position
 from ..model.stats import Failover
+from ..model.transitions import Transitions
 from ..model.view import ClusterView
 from ..ownership.ballot import Ballot
 from ..ownership.slot_handoff import SlotHandoff
@@ -32,7 +35,6 @@ from .roles import Roles
 
 MANUAL_POLL_MS = 2
 MANUAL_REPEAT_MS = 10
-REQUEST_REPEAT_MS = 100
 RANK_WAIT_MS = 60
 """How long a replica waits for its siblings' current positions before it uses the last known ones."""
 RANK_DELAY_MS = 100
@@ -47,20 +49,40 @@ RETRY_MAX_MS = 2000
 
 
 @dataclass(slots=True)
-class _Candidacy:
-    """One election attempt.
+class _Idle:
+    """Does not stand for election, or is between two attempts."""
+
+    not_before_ms: float = NEVER
+
+
+@dataclass(slots=True)
+class _Waiting:
+    """Waits for its siblings' positions until `until_ms`, and then for the `rank` siblings that go first."""
+
+    until_ms: float
+    rank: int = 0
+
+
+@dataclass(slots=True)
+class _Asking:
+    """Collects votes.
 
     Attributes:
-        ballot: None until votes have been requested. Its digest is that of the claimed slots.
-        floor: The highest epoch that a rejecting voter has closed. The next attempt starts above it.
-        updated: The voters that have been sent this node's slot records and asked again.
+        ballot: Its digest is that of the claimed slots.
+        updated: The voters that have been sent this node's slot records and asked again in this round.
     """
 
-    start_at_ms: float
-    rank: int = 0
-    ballot: Ballot | None = None
-    floor: int = 0
+    ballot: Ballot
     updated: set[str] = field(default_factory=set)
+
+
+_TRANSITIONS: Final = Transitions[type](
+    {
+        _Idle: {_Idle, _Waiting},
+        _Waiting: {_Idle, _Waiting, _Asking},  # It waits again while a sibling has a better copy.
+        _Asking: {_Idle},  # It has won, has lost, or is no longer needed.
+    }
+)
 
 
 @dataclass(slots=True)
@@ -68,7 +90,7 @@ class _Manual:
     """The replica's state during a manual failover."""
 
     nonce: int
-    deadline_ms: float
+    started_at_ms: float
     ready: bool
     repeat_at_ms: float
     target_offset: int | None = None
@@ -78,14 +100,18 @@ class _Manual:
     """The primary's epoch when it paused writes. A higher one means that it may have resumed them."""
     stages: dict[str, float] = field(default_factory=dict)
 
+    @property
+    def is_forced(self) -> bool:
+        return self.ready and self.target_offset is None
+
 
 class Election:
     """Runs this replica's elections and manual failovers."""
 
     def __init__(
         self, config: ClusterConfig, rng: Rng, replication: LocalReplication, clock: Clock, view: ClusterView,
-        outbox: Outbox, registry: Registry, detector: Detector, copies: Copies, handoff: SlotHandoff, voter: Voter,
-        leadership: Leadership, roles: Roles, pause: FailoverPause,
+        outbox: Outbox, registry: Registry, detector: Detector, health: Health, copies: Copies, handoff: SlotHandoff,
+        voter: Voter, leadership: Leadership, roles: Roles, pause: FailoverPause,
     ) -> None:  # fmt: skip
         self._config = config
         self._rng = rng
@@ -95,6 +121,7 @@ class Election:
         self._outbox = outbox
         self._registry = registry
         self._detector = detector
+        self._health = health
         self._copies = copies
         self._handoff = handoff
         self._voter = voter
@@ -102,60 +129,69 @@ class Election:
         self._roles = roles
         self._myself = view.myself
         self.pause = pause
-        self._candidacy: _Candidacy | None = None
+        self._state: _Idle | _Waiting | _Asking = _Idle()
         self._attempts = 0
-        self._not_before_ms = 0.0
         self._yielding_since_ms = NEVER
-        self._nominated_until_ms = NEVER
+        self._nominated_at_ms = NEVER
         self._manual: _Manual | None = None
         self._epoch_floor = 0
+        """The highest epoch that this node has tried, or that a rejecting voter has closed."""
 
     @property
     def is_busy(self) -> bool:
         """Whether this node has an election or a manual failover in progress."""
-        return self._candidacy is not None or self._manual is not None
+        return not isinstance(self._state, _Idle) or self._manual is not None
+
+    @property
+    def is_standing(self) -> bool:
+        """Whether votes that have been cast could still promote this node."""
+        return isinstance(self._state, _Asking)
 
     def is_idle(self) -> bool:
         """Return whether there is nothing for `tick` to do."""
-        is_inactive = not self.pause.is_active and self._manual is None and self._candidacy is None
-        return is_inactive and not self._attempts and not self._wants_election()
+        return not (self.pause.is_active or self.is_busy or self._attempts or self._wants_election())
 
     def deadline_ms(self) -> float:
         due = [self.pause.deadline_ms()]
         if self._manual:
             wait_ms = MANUAL_POLL_MS if self._manual.target_offset is not None else MANUAL_REPEAT_MS
-            due += [self._manual.deadline_ms, self._clock.now_ms + wait_ms]
-        candidacy = self._candidacy
-        if candidacy is not None:
-            ballot = candidacy.ballot
-            due.append(candidacy.start_at_ms if ballot is None else min(ballot.repeat_at_ms, ballot.expires_at_ms))
-        elif self._wants_election():
-            due.append(max(self._not_before_ms, self._fenced_at_ms()))
+            due.append(self._clock.now_ms + wait_ms)
+        if not isinstance(self._state, _Idle) or self._wants_election():
+            due.append(self._next_step_ms())
         return min(due)
 
+    def _next_step_ms(self) -> float:
+        state = self._state
+        if isinstance(state, _Idle):
+            return max(state.not_before_ms, self._fenced_at_ms())
+        if isinstance(state, _Waiting):
+            return state.until_ms + state.rank * self._clock.stretch_ms(RANK_DELAY_MS)
+        return state.ballot.repeat_at_ms
+
     def tick(self) -> None:
-        now_ms = self._clock.now_ms
         self.pause.tick()
         if self._manual is not None:
             self._tick_manual(self._manual)
         if not self._wants_election():
-            self._abandon()
+            self._become_idle()
             self._attempts, self._yielding_since_ms = 0, NEVER
             return
-        candidacy = self._candidacy
-        if candidacy is None:
-            if now_ms >= max(self._not_before_ms, self._fenced_at_ms()):
-                self._schedule()
-        elif (ballot := candidacy.ballot) is None:
-            self._update_rank(candidacy)
-            if now_ms >= candidacy.start_at_ms or self._is_known_best():
-                self._request(candidacy)
-        elif now_ms >= ballot.expires_at_ms:
-            self._retry_later("expired")
-        elif ballot.is_due():
-            self._ask_voters(ballot)
-        else:
-            self._count(ballot)
+        primary, now_ms = self._view.my_primary(), self._clock.now_ms
+        assert primary is not None
+        if isinstance(self._state, _Idle) and now_ms >= self._next_step_ms():
+            self._become_waiting(primary)
+        if isinstance(self._state, _Waiting):
+            self._state.rank = len(self._rivals())
+            if self._manual is not None or now_ms >= self._next_step_ms() or self._is_known_best(primary):
+                self._become_asking(primary)
+        if isinstance(self._state, _Asking):
+            self._count(self._state.ballot, primary)
+        if isinstance(self._state, _Asking) and self._state.ballot.is_due():
+            self._ask_voters(self._state, primary)
+
+    def _enter(self, state: _Idle | _Waiting | _Asking) -> None:
+        _TRANSITIONS.move(type(self._state), type(state))
+        self._state = state
 
     # Candidacy
 
@@ -179,7 +215,7 @@ class Election:
         if not primary.replaceable or self._handoff.may_have_unseen_claim(primary):
             return False
         if not primary.failed:
-            return self._clock.now_ms < self._nominated_until_ms
+            return not self._clock.has_waited(self._nominated_at_ms, NOMINATION_MS)
         return any(copy.node_id == self._myself.id for copy in self.choice().candidates)
 
     def choice(self) -> Choice:
@@ -191,7 +227,7 @@ class Election:
         """Stand for election at the primary's request, if this node still has the copy that was chosen."""
         copy = self._copies.describe(self._myself, sender)
         if sender is self._view.my_primary() and copy.can_lead and copy.position == Position(*message.body):
-            self._nominated_until_ms = self._clock.now_ms + NOMINATION_MS
+            self._nominated_at_ms = self._clock.now_ms
 
     def _fenced_at_ms(self) -> float:
         """Return when the failed primary is sure to have stopped acknowledging writes.
@@ -219,10 +255,8 @@ class Election:
         candidates = self.choice().candidates if self._manual is None else []
         return [*takewhile(lambda copy: copy.node_id != self._myself.id, candidates)]
 
-    def _is_known_best(self) -> bool:
+    def _is_known_best(self, primary: ClusterNode) -> bool:
         """Return whether this replica was nominated, or ranks first after all siblings have reported the failure."""
-        primary = self._view.my_primary()
-        assert primary is not None
         return all(node.copy_at_ms >= primary.failed_at_ms for node in self._siblings(primary)) and not self._rivals()
 
     def _yield_to_siblings(self, primary: ClusterNode) -> bool:
@@ -237,34 +271,20 @@ class Election:
         reachable = sum(not voter.failed and not self._detector.evidence(voter) for voter in self._view.voters())
         if self._yielding_since_ms == NEVER or reachable < self._view.majority():
             self._yielding_since_ms = self._clock.now_ms
-        if self._clock.now_ms - self._yielding_since_ms >= YIELD_MS:
+        if self._clock.has_waited(self._yielding_since_ms, YIELD_MS):
             return False
         for copy in better:
             self._detector.probe(self._view.nodes[copy.node_id])
         return True
 
-    def _schedule(self) -> None:
-        now_ms = self._clock.now_ms
-        self._candidacy = candidacy = _Candidacy(now_ms)
+    def _become_waiting(self, primary: ClusterNode) -> None:
+        wait_ms = 0.0
         if self._manual is None:
-            primary = self._view.my_primary()
-            assert primary is not None
-            raw = bytes.fromhex(primary.id)
             for sibling in self._siblings(primary) if primary.failed else ():
-                self._outbox.send_to(sibling, Kind.GOSSIP, (), ((int(RumorKind.FAIL), raw, primary.record.version),))
-            if not self._is_known_best():
-                jitter_ms = self._rng.random() * JITTER_MS
-                candidacy.start_at_ms = now_ms + RANK_WAIT_MS + jitter_ms
-                self._update_rank(candidacy)
-                return
-        self._request(candidacy)
-
-    def _update_rank(self, candidacy: _Candidacy) -> None:
-        """Delay the election for each sibling that turns out to rank higher."""
-        rank = len(self._rivals())
-        if rank > candidacy.rank:
-            candidacy.start_at_ms += (rank - candidacy.rank) * RANK_DELAY_MS
-            candidacy.rank = rank
+                self._outbox.send_to(sibling, Kind.GOSSIP, (), _fail_rumors(primary))
+            if not self._is_known_best(primary):
+                wait_ms = self._clock.retry_delay_ms(RANK_WAIT_MS) + self._rng.random() * JITTER_MS
+        self._enter(_Waiting(self._clock.now_ms + wait_ms))
 
     def _next_epoch(self, primary: ClusterNode) -> int:
         """Choose the epoch for an election.
@@ -287,93 +307,86 @@ class Election:
             epoch += len(owners)
         return epoch
 
-    def _request(self, candidacy: _Candidacy) -> None:
-        primary = self._view.my_primary()
-        assert primary is not None
+    def _become_asking(self, primary: ClusterNode) -> None:
         if self._yield_to_siblings(primary):
-            candidacy.start_at_ms = self._clock.now_ms + RANK_DELAY_MS
+            self._enter(_Waiting(self._clock.now_ms))
             return
         epoch = self._next_epoch(primary)
         ballot = Ballot(self._clock, self._view, epoch, self._view.majority, slots_digest(primary.owned))
-        candidacy.ballot = ballot
+        self._enter(_Asking(ballot))
         self._view.current_epoch = max(self._view.current_epoch, epoch)
         self._outbox.stats.record_election_start(epoch, self._clock.now_ms)
         self._outbox.log("notice", f"Starting a failover election for epoch {epoch}.")
         if self._voter.can_vote():
-            self._voter.vote_for_replica(epoch, self._myself.id, primary)
+            self._voter.vote_for_replica(epoch, self._myself, primary)
             ballot.granted.add(self._myself.id)
+        else:
+            ballot.refused.add(self._myself.id)
         self._outbox.persist()
-        self._ask_voters(ballot)
-        self._count(ballot)
 
-    def _ask_voters(self, ballot: Ballot) -> None:
-        for voter in ballot.start_full_round(REQUEST_REPEAT_MS * 2**ballot.rounds):
+    def _ask_voters(self, state: _Asking, primary: ClusterNode) -> None:
+        state.updated.clear()
+        for voter in state.ballot.start_full_round():
             if not voter.failed:
-                self._ask(voter, ballot)
+                self._ask(voter, state.ballot, primary)
 
-    def _ask(self, voter: ClusterNode, ballot: Ballot, rumors: tuple[Rumor, ...] = ()) -> None:
-        primary = self._view.my_primary()
-        assert primary is not None
-        raw = bytes.fromhex(primary.id)
-        body = (ballot.epoch, raw, primary.config_epoch, ballot.digest, self._manual is not None)
-        fail = ((int(RumorKind.FAIL), raw, primary.record.version),) if primary.failed else ()
-        self._outbox.send_to(voter, Kind.AUTH_REQUEST, body, rumors + fail)
+    def _ask(self, voter: ClusterNode, ballot: Ballot, primary: ClusterNode, rumors: tuple[Rumor, ...] = ()) -> None:
+        raw, is_manual = bytes.fromhex(primary.id), self._manual is not None
+        body = (ballot.epoch, raw, primary.config_epoch, ballot.digest, is_manual, self._needed_pause())
+        self._outbox.send_to(voter, Kind.AUTH_REQUEST, body, rumors + _fail_rumors(primary))
+
+    def _needed_pause(self) -> int:
+        """Return the nonce of the primary's pause, if this replica's manual failover relies on one, or else 0."""
+        return self._manual.nonce if self._manual is not None and self._manual.target_offset is not None else 0
 
     def on_ack(self, sender: ClusterNode, message: Message) -> None:
-        candidacy = self._candidacy
-        if candidacy is None or (ballot := candidacy.ballot) is None or message.body[0] != ballot.epoch:
-            return
-        if sender.id in self._view.voter_ids():
-            ballot.granted.add(sender.id)
-            if self._manual is not None:
-                self._tick_manual(self._manual)  # This ends the candidacy if the primary has restarted.
-            if self._candidacy is candidacy:
-                self._count(ballot)
+        state = self._state
+        if isinstance(state, _Asking) and message.body[0] == state.ballot.epoch and sender.id in self._view.voter_ids():
+            state.ballot.granted.add(sender.id)
+            if state.ballot.is_won():
+                self.tick()
 
     def on_nack(self, sender: ClusterNode, message: Message) -> None:
         """Handle a rejected vote request. If the slot maps differed, one of the two nodes has just been updated."""
         epoch, floor, slots_differ = message.body
-        candidacy = self._candidacy
-        if candidacy is None or (ballot := candidacy.ballot) is None or epoch != ballot.epoch:
+        state, primary = self._state, self._view.my_primary()
+        if not isinstance(state, _Asking) or epoch != state.ballot.epoch or primary is None:
             return
-        candidacy.floor = max(candidacy.floor, floor)
-        primary = self._view.my_primary()
-        if slots_differ and primary is not None:
-            if slots_digest(primary.owned) != ballot.digest:
-                self._retry_later("refused")
-            elif sender.id not in candidacy.updated:
-                candidacy.updated.add(sender.id)
-                self._ask(sender, ballot, slot_rumors(self._view, primary))
-            return
-        ballot.refused.add(sender.id)
-        if ballot.is_lost():
-            self._retry_later("refused")
+        self._epoch_floor = max(self._epoch_floor, floor)
+        if not slots_differ:
+            state.ballot.refused.add(sender.id)
+        elif sender.id not in state.updated and slots_digest(primary.owned) == state.ballot.digest:
+            state.updated.add(sender.id)
+            self._ask(sender, state.ballot, primary, slot_rumors(self._view, primary))
+        self.tick()
 
-    def _retry_later(self, outcome: str) -> None:
-        if self._candidacy is not None and self._candidacy.ballot is not None:
-            self._epoch_floor = max(self._epoch_floor, self._candidacy.ballot.epoch, self._candidacy.floor)
-        self._abandon(outcome)
+    def _retry_later(self, ballot: Ballot, outcome: str) -> None:
+        self._epoch_floor = max(self._epoch_floor, ballot.epoch)
         wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
         self._attempts = min(self._attempts + 1, 16)
-        self._not_before_ms = self._clock.now_ms + wait_ms * (0.25 + self._rng.random())
+        self._become_idle(outcome, self._clock.now_ms + wait_ms * (0.25 + self._rng.random()))
 
-    def _count(self, ballot: Ballot) -> None:
-        if self._clock.now_ms >= ballot.expires_at_ms or not ballot.is_won() or not self._wants_election():
-            return
-        epoch, votes, manual = ballot.epoch, ballot.count_votes(), self._manual
-        primary = self._view.my_primary()
-        assert primary is not None
-        if manual is not None and self._clock.now_ms >= manual.deadline_ms:
-            return
-        if manual is not None and not manual.ready and not self._can_replace(primary):
+    def _count(self, ballot: Ballot, primary: ClusterNode) -> None:
+        epoch, manual = ballot.epoch, self._manual
+        needs_primary = self._needed_pause() != 0 and not self._can_replace(primary)
+        if ballot.is_lost() or (needs_primary and primary.id in ballot.refused):
+            self._retry_later(ballot, "refused")
             return
         is_outdated = max(primary.config_epoch, self._copies.position().epoch) >= epoch
-        if is_outdated or slots_digest(primary.owned) != ballot.digest:
-            self._retry_later("abandoned")  # The votes were for a different set of slots.
+        has_failed_again = manual is None and primary.failed_at_ms > ballot.started_at_ms
+        if is_outdated or has_failed_again or slots_digest(primary.owned) != ballot.digest:
+            self._retry_later(ballot, "abandoned")  # The votes were for an earlier state of the primary.
+            return
+        # 1. This node freezes with the votes in its socket, and is marked FAIL. 2. The primary returns, and leads.
+        # 3. This node resumes. It has to hear of the primary before it counts the votes.
+        if not ballot.is_won() or not self._health.confirmed:
+            return
+        if needs_primary and not (manual is not None and manual.ready and primary.id in ballot.granted):
             return
         if self._yield_to_siblings(primary):
-            self._retry_later("abandoned")
+            self._retry_later(ballot, "abandoned")
             return
+        votes = ballot.count_votes()
         self._outbox.log("notice", "Failover election won: I'm the new master.")
         self._outbox.stats.record_election_end("won", votes, self._clock.now_ms)
         is_forced = manual is not None and manual.target_offset is None
@@ -392,11 +405,11 @@ class Election:
 
     def start_manual(self, *, force: bool) -> None:
         """Start CLUSTER FAILOVER on this replica. With `force`, the primary is not asked to pause writes."""
+        if self._manual is not None and self.is_standing and force == self._manual.is_forced:
+            return  # On slow machines, a caller that repeats the command would otherwise never let it finish.
         self.reset()
-        nonce = self._rng.getrandbits(32)
-        self._manual = _Manual(nonce, self._clock.now_ms + MANUAL_TIMEOUT_MS, force, self._clock.now_ms)
-        self._manual.stages["requested"] = self._clock.now_ms
-        self._not_before_ms = self._clock.now_ms
+        now_ms = self._clock.now_ms
+        self._manual = _Manual(self._rng.getrandbits(32) | 1, now_ms, force, now_ms, stages={"requested": now_ms})
         self.tick()
 
     def request_manual(self, replica: ClusterNode, primary_id: str, config_epoch: int) -> None:
@@ -427,7 +440,7 @@ class Election:
 
     def _tick_manual(self, manual: _Manual) -> None:
         primary = self._view.my_primary()
-        if self._clock.now_ms >= manual.deadline_ms or primary is None:
+        if self._clock.has_waited(manual.started_at_ms, MANUAL_TIMEOUT_MS) or primary is None:
             self._outbox.log("warning", "Manual failover timed out.")
             self.cancel_manual()
         elif manual.target_offset is not None and (
@@ -452,13 +465,13 @@ class Election:
             return
         if (primary := self._view.my_primary()) is not None:
             self._outbox.send_to(primary, Kind.MF_CANCEL, (self._manual.nonce,))
-        self._manual = None
-        self._abandon()
+        self._manual, self._leadership.is_forced = None, False
+        self._become_idle()
 
     def _restart_manual(self, manual: _Manual) -> None:
         manual.ready, manual.target_offset = False, None
         manual.repeat_at_ms = self._clock.now_ms
-        self._abandon()
+        self._become_idle()
 
     def on_link_lost(self) -> None:
         """Restart a manual failover, because the primary may have restarted and resumed writes."""
@@ -475,11 +488,10 @@ class Election:
             manual.stages["paused"] = self._clock.now_ms
             self.tick()
 
-    def _abandon(self, outcome: str = "abandoned") -> None:
-        if self._candidacy is not None:
-            ballot = self._candidacy.ballot
-            self._outbox.stats.record_election_end(outcome, len(ballot.granted) if ballot else 0, self._clock.now_ms)
-        self._candidacy = None
+    def _become_idle(self, outcome: str = "abandoned", not_before_ms: float = NEVER) -> None:
+        if isinstance(self._state, _Asking):
+            self._outbox.stats.record_election_end(outcome, len(self._state.ballot.granted), self._clock.now_ms)
+        self._enter(_Idle(not_before_ms))
 
     def _build_timeline(self, primary: ClusterNode, epoch: int, votes: int | None) -> Failover:
         """Return the record of the promotion that is happening now."""
@@ -494,7 +506,7 @@ class Election:
             kind = "automatic"
             seen = {"suspected": primary.suspected_at_ms, "failed": primary.failed_at_ms}
             stages.update((stage, at_ms) for stage, at_ms in seen.items() if at_ms != NEVER)
-        if self._candidacy is not None and self._outbox.stats.last_election is not None:
+        if self.is_standing and self._outbox.stats.last_election is not None:
             stages["election"] = self._outbox.stats.last_election.started_ms
         stages["elected"] = self._clock.now_ms
         stages = dict(sorted(stages.items(), key=lambda stage: stage[1]))
@@ -503,6 +515,10 @@ class Election:
     def reset(self) -> None:
         """Abandon any election or manual failover, because this node's role is changing."""
         self.pause.end()
-        self._abandon()
-        self._manual, self._nominated_until_ms = None, NEVER
+        self._become_idle()
+        self._manual, self._nominated_at_ms = None, NEVER
         self._attempts, self._yielding_since_ms = 0, NEVER
+
+
+def _fail_rumors(primary: ClusterNode) -> tuple[Rumor, ...]:
+    return ((int(RumorKind.FAIL), bytes.fromhex(primary.id), primary.record.version),) if primary.failed else ()

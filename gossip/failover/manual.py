@@ -1,12 +1,15 @@
 """The primary's side of a manual failover: let the replica catch up, then pause writes until it takes over.
 
-A replica that reaches the offset at which writes were paused has every acknowledged write.
+A replica that reaches the offset at which writes were paused has every acknowledged write. It also needs the primary's
+own vote, which the primary casts only during that pause. A primary that has voted resumes only under a later epoch.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
+from types import NoneType
+from typing import Final
 
 from ..detection.cluster_state import Health
 from ..durability.leadership import Leadership
@@ -14,6 +17,7 @@ from ..model.effects import PauseWrites, ResumeWrites
 from ..model.interfaces import LocalReplication
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
+from ..model.transitions import Transitions
 from ..model.view import ClusterView
 from ..ownership.slot_handoff import SlotHandoff
 from ..ownership.voting import Voter
@@ -22,8 +26,7 @@ from ..state.clock import Clock
 from ..state.outbox import Outbox
 
 MANUAL_TIMEOUT_MS = 5000
-"""How long the replica tries (Redis: CLUSTER_MF_TIMEOUT). The primary pauses twice as long, so it never resumes first.
-"""
+"""How long the replica tries (Redis: CLUSTER_MF_TIMEOUT). The primary pauses twice as long, unless it is cancelled."""
 MANUAL_PAUSE_MS = 2 * MANUAL_TIMEOUT_MS
 CATCH_UP_MS = 3500
 """How long the primary throttles writes for a lagging replica before it pauses them anyway.
@@ -44,7 +47,7 @@ class _Pause:
 
     replica_id: str
     nonce: int
-    until_ms: float
+    since_ms: float
 
 
 @dataclass(slots=True)
@@ -56,6 +59,15 @@ class _CatchUp:
     until_ms: float
     phase_ends_ms: float
     is_pausing: bool = False
+
+
+_TRANSITIONS: Final = Transitions[type](
+    {
+        NoneType: {NoneType, _CatchUp},
+        _CatchUp: {NoneType, _CatchUp, _Pause},
+        _Pause: {NoneType, _Pause},  # A new attempt of the same replica continues the pause.
+    }
+)
 
 
 class FailoverPause:
@@ -74,19 +86,28 @@ class FailoverPause:
         self._voter = voter
         self._leadership = leadership
         self._myself = view.myself
-        self._paused: _Pause | None = None
-        self._catch_up: _CatchUp | None = None
+        self._state: _CatchUp | _Pause | None = None
+
+    def _enter(self, state: _CatchUp | _Pause | None) -> None:
+        _TRANSITIONS.move(type(self._state), type(state))
+        self._state = state
 
     @property
     def is_active(self) -> bool:
         """Whether writes are paused for a replica."""
-        return self._paused is not None
+        return isinstance(self._state, _Pause)
+
+    @property
+    def nonce(self) -> int:
+        """The nonce of the attempt for which writes are paused, or 0."""
+        return self._state.nonce if isinstance(self._state, _Pause) else 0
 
     def deadline_ms(self) -> float:
-        return self._paused.until_ms if self._paused is not None else inf
+        state = self._state
+        return state.since_ms + self._clock.stretch_ms(MANUAL_PAUSE_MS) if isinstance(state, _Pause) else inf
 
     def tick(self) -> None:
-        if self._paused is not None and self._clock.now_ms >= self._paused.until_ms:
+        if self._clock.now_ms >= self.deadline_ms():
             self.end()
             if self._voter.granted_epoch > self._myself.config_epoch:
                 self._health.require_confirmation()  # The replica may have won without this node hearing of it.
@@ -101,30 +122,31 @@ class FailoverPause:
         if self._is_busy_with_other_replica(sender):
             return  # The other replica's pause must last until it has taken over or given up.
         nonce = message.body[0]
-        if self._paused is None or self._paused.nonce != nonce:
+        if self.nonce != nonce:
             lag_bytes = self._replication.offset() - self._copies.offset_of(sender)
-            if self._paused is None and self._continue_catch_up(sender.id, nonce, lag_bytes):
+            if not self.is_active and self._continue_catch_up(sender.id, nonce, lag_bytes):
                 return  # The replica will retry.
-            self._paused = _Pause(sender.id, nonce, self._clock.now_ms + MANUAL_PAUSE_MS)
+            self._enter(_Pause(sender.id, nonce, self._clock.now_ms))
             self._outbox.log("notice", f"Manual failover requested by replica {sender.label}.")
-            self._outbox.emit(PauseWrites(self._paused.until_ms, is_final=True))
+            self._outbox.emit(PauseWrites(self.deadline_ms(), is_final=True))
         offset = self._replication.offset()
         # A demotion would disconnect the clients whose replies are still waiting for a commit.
         if self._leadership.followers.acknowledged_offset(offset) == offset:
             self._outbox.send_to(sender, Kind.MF_OFFSET, (nonce, offset, self._myself.config_epoch))
 
     def _is_busy_with_other_replica(self, replica: ClusterNode) -> bool:
-        if self._paused is not None:
-            return self._paused.replica_id != replica.id
-        catch_up = self._catch_up
-        return catch_up is not None and catch_up.replica_id != replica.id and self._clock.now_ms < catch_up.until_ms
+        state = self._state
+        if state is None or state.replica_id == replica.id:
+            return False
+        return isinstance(state, _Pause) or self._clock.now_ms < state.until_ms
 
     def _continue_catch_up(self, replica_id: str, nonce: int, lag_bytes: int) -> bool:
         """Throttle writes and return True while the replica is too far behind for a pause."""
         now_ms = self._clock.now_ms
-        if self._catch_up is None or self._catch_up.nonce != nonce:
-            self._catch_up = _CatchUp(replica_id, nonce, now_ms + CATCH_UP_MS, now_ms)
-        catch_up = self._catch_up
+        catch_up = self._state
+        if not isinstance(catch_up, _CatchUp) or catch_up.nonce != nonce:
+            catch_up = _CatchUp(replica_id, nonce, now_ms + CATCH_UP_MS, now_ms)
+            self._enter(catch_up)
         if lag_bytes <= CATCH_UP_LAG_BYTES or now_ms >= catch_up.until_ms:
             return False
         if now_ms >= catch_up.phase_ends_ms:
@@ -136,16 +158,14 @@ class FailoverPause:
         return True
 
     def on_cancel(self, sender: ClusterNode, message: Message) -> None:
-        paused = self._paused
-        if paused is not None and (paused.replica_id, paused.nonce) == (sender.id, message.body[0]):
-            self._voter.granted_epoch = 0
+        state = self._state
+        if state is not None and (state.replica_id, state.nonce) == (sender.id, message.body[0]):
+            if self.is_active:
+                self._voter.granted_epoch = 0
             self.end()
-        if self._catch_up is not None and self._catch_up.nonce == message.body[0]:
-            self._catch_up = None
 
     def end(self) -> None:
         """Resume writes if they are paused."""
-        self._catch_up = None
-        if self._paused is not None:
-            self._paused = None
+        if self.is_active:
             self._outbox.emit(ResumeWrites())
+        self._enter(None)

@@ -362,8 +362,10 @@ class ClusterNode:
     """Failure reports about it by voter ID: the time and the record version of each."""
     contested_at_ms: float = NEVER
     """When a replica last asked for this node's vote to replace it."""
+    voted_at_ms: float = NEVER
+    """When this node last voted for it as a candidate."""
     reserved_epoch: int = 0
-    """The highest epoch that this node has reserved for it. A successor needs a higher one."""
+    """The highest epoch that this node has granted to it or to a successor. The next successor needs a higher one."""
 
     @property
     def known_ip(self) -> str:

@@ -114,7 +114,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.GOSSIP: (),
     Kind.REPORT: (bytes, int, int),  # subject, its version, Evidence
     # election epoch, primary, epoch of its slots, digest of the slots, manual
-    Kind.AUTH_REQUEST: (int, bytes, int, int, bool),
+    Kind.AUTH_REQUEST: (int, bytes, int, int, bool, int),
     Kind.AUTH_ACK: (int,),  # epoch
     Kind.AUTH_NACK: (int, int, bool),  # epoch, the voter's epoch floor, whether the slots differ
     Kind.MF_START: (int,),  # nonce

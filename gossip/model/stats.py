@@ -56,7 +56,7 @@ class RoundTrips:
 
 @dataclass(slots=True)
 class ElectionRecord:
-    """An election in which this node was a candidate. `outcome` is running, won, refused, expired or abandoned."""
+    """An election in which this node was a candidate. `outcome` is running, won, refused or abandoned."""
 
     epoch: int
     started_ms: float

@@ -8,16 +8,20 @@ from typing import Final
 from ..model.member import ClusterNode
 from ..model.view import ClusterView
 from ..state.clock import Clock
-from .voting import request_timeout_ms
 
 REPEAT_MS: Final = 20.0
+FULL_REPEAT_MS: Final = 100.0
 REPEAT_MAX_MS: Final = 400.0
+CONTESTED_MS: Final = 500.0
+"""How long a ballot that a voter has refused waits for the silent voters. A later epoch may not need their votes."""
 SPARE_ONE_IN: Final = 8
 """In a large cluster, the first request goes to a quorum and to this share of the members in addition."""
 
 
 class Ballot:
-    """The answers to one request, which is repeated in rounds.
+    """The answers to one request, which is repeated in rounds until the ballot is won or lost.
+
+    Votes do not expire, because a new ballot would cost every voter another save of nodes.conf.
 
     Attributes:
         quorum: Returns how many votes it takes to win, which changes with the members.
@@ -34,8 +38,6 @@ class Ballot:
         self.refused: set[str] = set()
         self.rounds = 0
         self.started_at_ms = self.repeat_at_ms = clock.now_ms
-        self.expires_at_ms = clock.now_ms + request_timeout_ms(view)
-        """The end of an election or a reservation. Other votes stay valid."""
 
     def count_votes(self) -> int:
         """Return how many of the current voters have granted the request."""
@@ -46,14 +48,19 @@ class Ballot:
         return len(self.granted) >= self.quorum() and self.count_votes() >= self.quorum()
 
     def is_lost(self) -> bool:
+        """Return whether rejections have made it better to start over."""
+        if not self.refused or self.is_won():
+            return False
+        if self._clock.has_waited(self.started_at_ms, CONTESTED_MS):
+            return True
         return sum(voter.id not in self.refused and not voter.failed for voter in self._view.voters()) < self.quorum()
 
     def is_due(self) -> bool:
         return self._clock.now_ms >= self.repeat_at_ms
 
-    def start_full_round(self, repeat_ms: float) -> list[ClusterNode]:
+    def start_full_round(self) -> list[ClusterNode]:
         """Return all other voters that have not answered, and schedule the next round."""
-        self._schedule_round(repeat_ms, len(self._view.nodes))
+        self._schedule_round(FULL_REPEAT_MS, len(self._view.nodes))
         skipped = {self._view.myself.id, *self.granted, *self.refused}
         return [voter for voter in self._view.voters() if voter.id not in skipped]
 
@@ -67,9 +74,10 @@ class Ballot:
             missing = sorted(missing, key=lambda node: -node.contact_at_ms)[: needed + len(others) // SPARE_ONE_IN]
         wanted = {*missing, *always_ask}
         asked = [node for node in others if node in wanted]
-        self._schedule_round(min(REPEAT_MS * 2**self.rounds, REPEAT_MAX_MS), len(asked))
+        self._schedule_round(REPEAT_MS, len(asked))
         return asked
 
-    def _schedule_round(self, repeat_ms: float, datagrams: int) -> None:
+    def _schedule_round(self, first_repeat_ms: float, datagrams: int) -> None:
+        repeat_ms = min(first_repeat_ms * 2**self.rounds, REPEAT_MAX_MS)
         self.repeat_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(repeat_ms, datagrams)
         self.rounds = min(self.rounds + 1, 16)  # It is used as an exponent.

@@ -19,7 +19,8 @@ from .ballot import Ballot
 from .slot_handoff import SlotHandoff
 from .voting import Voter, slot_rumors, slots_digest
 
-REPEAT_MS = 100
+RESERVATION_MS = 2000
+"""How long a ballot is kept. Its caller may have given up, and the voters keep their offers for a limited time."""
 RETRY_BASE_MS = 50
 RETRY_MAX_MS = 1000
 
@@ -37,8 +38,8 @@ class EpochReservation:
         self._handoff = handoff
         self._voter = voter
         self._myself = view.myself
-        self._ballots: dict[str, Ballot] = {}
-        """The open ballots, by the ID of the primary that will use the epoch."""
+        self._ballots: dict[ClusterNode, Ballot] = {}
+        """The open ballots, by the primary that will use the epoch."""
         self._floor = 0
         self._attempts = 0
         self._not_before_ms = 0.0
@@ -49,8 +50,10 @@ class EpochReservation:
         Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
         competing claim on this node's slots.
         """
-        ballot = self._ballots.get(node.id)
-        if ballot is None or self._clock.now_ms >= ballot.expires_at_ms:
+        self._ballots = {user: ballot for user, ballot in self._ballots.items() if self._is_useful(user, ballot)}
+        self._drop_if_lost(node)
+        ballot = self._ballots.get(node)
+        if ballot is None:
             if self._clock.now_ms < self._not_before_ms:
                 return 0
             ballot = self._begin(node)
@@ -58,13 +61,25 @@ class EpochReservation:
             self._ask(node, ballot)
         if not ballot.is_won():
             return 0
-        del self._ballots[node.id]
+        del self._ballots[node]
         self._attempts = 0
         return ballot.epoch
 
+    def _is_useful(self, node: ClusterNode, ballot: Ballot) -> bool:
+        """Return whether a ballot is recent, and its epoch is above all that `node` has to override."""
+        floor = max(node.config_epoch, self._myself.config_epoch)
+        if node is self._myself:
+            floor = max(floor, self._voter.granted_epoch, self._handoff.offered_epoch())
+        return ballot.epoch > floor and not self._clock.has_waited(ballot.started_at_ms, RESERVATION_MS)
+
+    def _drop_if_lost(self, node: ClusterNode) -> None:
+        if node in self._ballots and self._ballots[node].is_lost():
+            del self._ballots[node]
+            wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
+            self._attempts = min(self._attempts + 1, 16)
+            self._not_before_ms = self._clock.now_ms + wait_ms * (0.5 + self._rng.random())
+
     def _begin(self, node: ClusterNode) -> Ballot:
-        now_ms = self._clock.now_ms
-        self._ballots = {key: ballot for key, ballot in self._ballots.items() if now_ms < ballot.expires_at_ms}
         # Primaries whose epochs collide ask for different ones, by the order of their IDs.
         rivals = sum(
             other.is_primary and other.config_epoch == self._myself.config_epoch and other.id > self._myself.id
@@ -72,18 +87,18 @@ class EpochReservation:
         )
         self._view.current_epoch = max(self._view.max_epoch(), self._voter.floor, self._floor) + max(1, rivals)
         ballot = Ballot(self._clock, self._view, self._view.current_epoch, self._view.majority)
-        if self._voter.can_vote() and self._voter.reserve(ballot.epoch, self._myself, node):
-            ballot.granted.add(self._myself.id)
+        agrees = self._voter.can_vote() and self._voter.reserve(ballot.epoch, self._myself, node)
+        (ballot.granted if agrees else ballot.refused).add(self._myself.id)
         self._handoff.record_offer(self._myself, node, ballot.epoch)
         self._outbox.persist()
-        self._ballots[node.id] = ballot
+        self._ballots[node] = ballot
         self._ask(node, ballot)
         return ballot
 
     def _ask(self, node: ClusterNode, ballot: Ballot) -> None:
         body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(self._myself.owned))
         rumors = slot_rumors(self._view, self._myself)
-        for voter in ballot.start_full_round(REPEAT_MS):
+        for voter in ballot.start_full_round():
             self._outbox.send_to(voter, Kind.EPOCH_REQUEST, body, rumors)
 
     def _ballot(self, epoch: int) -> Ballot | None:
@@ -103,13 +118,8 @@ class EpochReservation:
     def on_nack(self, sender: ClusterNode, message: Message) -> None:
         """Count a rejection. If no majority is possible any more, back off and then try a later epoch."""
         epoch, floor, _ = message.body
-        ballot = self._ballot(epoch)
-        if ballot is None:
-            return
         self._floor = max(self._floor, floor)
-        ballot.refused.add(sender.id)
-        if ballot.is_lost() and self._clock.now_ms < ballot.expires_at_ms:
-            ballot.expires_at_ms = self._clock.now_ms
-            wait_ms = self._clock.retry_delay_ms(min(RETRY_BASE_MS * 2**self._attempts, RETRY_MAX_MS))
-            self._attempts = min(self._attempts + 1, 16)
-            self._not_before_ms = self._clock.now_ms + wait_ms * (0.5 + self._rng.random())
+        for node, ballot in [*self._ballots.items()]:
+            if ballot.epoch == epoch:
+                ballot.refused.add(sender.id)
+                self._drop_if_lost(node)

@@ -23,8 +23,8 @@ from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.registry import Registry
 
-OFFER_TIMEOUT_MS = 10_000
-"""A source that still answers this long after reserving an epoch, and has not overridden it, never used it."""
+STEP_TIMEOUT_MS = 5000
+"""A source that still answers after a reservation and a handoff would both have timed out never used the epoch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class _Offer:
     epoch: int
     slots: int
     """All slots that the source owned at the time. The voters do not know which of them migrate."""
-    expires_at_ms: float
+    made_at_ms: float
 
 
 class SlotHandoff:
@@ -62,7 +62,7 @@ class SlotHandoff:
         """Remember that `target` may claim slots of `source` under `epoch`."""
         known = self._offers.get((source, target))
         if source is not target and (known is None or known.epoch < epoch):
-            self._offers[source, target] = _Offer(epoch, source.owned, self._clock.now_ms + OFFER_TIMEOUT_MS)
+            self._offers[source, target] = _Offer(epoch, source.owned, self._clock.now_ms)
             self._outbox.persist()
 
     def offers(self) -> list[tuple[str, str, int]]:
@@ -84,7 +84,7 @@ class SlotHandoff:
             and target.id in self._view.nodes
             and max(source.config_epoch, target.config_epoch) < offer.epoch
             and bool(offer.slots & (source.owned | self._slot_map.unassigned))
-            and source.contact_at_ms < offer.expires_at_ms
+            and source.contact_at_ms < offer.made_at_ms + 2 * self._clock.stretch_fully_ms(STEP_TIMEOUT_MS)
         )
 
     def _has_offer(self, primary: ClusterNode) -> bool:
@@ -109,8 +109,7 @@ class SlotHandoff:
     def blocks_failover(self) -> bool:
         """Return whether a target is waiting to be replaced until this node overrides its offer with a later epoch."""
         return any(
-            target.failed
-            or (self._registry.is_sync and target.contested_at_ms > offer.expires_at_ms - OFFER_TIMEOUT_MS)
+            target.failed or (self._registry.is_sync and target.contested_at_ms > offer.made_at_ms)
             for (source, target), offer in self._offers.items()
             if source is self._myself
         )

@@ -10,14 +10,16 @@ above every epoch that it may have forgotten.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
+from ..detection.detector import Detector
 from ..model.deltas import record_rumor
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message, Rumor
 from ..model.nodes_conf import SavedState
-from ..model.position import NO_DATA
+from ..model.position import CANDIDATE, LEADING, NO_DATA
 from ..model.slots import SLOT_COUNT
 from ..model.view import ClusterView
 from ..state.broadcast import fit_in_datagram
@@ -28,10 +30,8 @@ from .slot_handoff import SlotHandoff
 
 EPOCH_STEP = 2
 """Elections skip one epoch, which an unreachable node may have taken without a vote (TAKEOVER, SETSLOT, BUMPEPOCH)."""
-REQUEST_TIMEOUT_MS = 500
-REQUEST_TIMEOUT_PER_VOTER_MS = 1
 VOTE_HOLD_MS = 400
-"""How long after voting for a replica a node rejects that replica's siblings."""
+"""How long after voting for a replica a node rejects that replica's siblings, unless the replica gives up."""
 VOTES_MAX = 4096
 """How many votes are remembered. All epochs up to the last forgotten one are closed."""
 GRANTS_MAX: Final = 1024
@@ -42,14 +42,16 @@ class Voter:
     """Casts and remembers this node's votes."""
 
     def __init__(
-        self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry,
-        handoff: SlotHandoff, saved: SavedState | None, *, restarted: bool,
+        self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry, detector: Detector,
+        handoff: SlotHandoff, saved: SavedState | None, is_standing: Callable[[], bool], *, restarted: bool,
     ) -> None:  # fmt: skip
         self._clock = clock
         self._view = view
         self._outbox = outbox
         self._registry = registry
+        self._detector = detector
         self._handoff = handoff
+        self._is_standing = is_standing
         self._myself = view.myself
         self.granted_epoch = saved.granted_epoch if saved is not None else 0
         """An epoch under which another node may have taken this primary's slots without announcing it.
@@ -61,8 +63,6 @@ class Voter:
         self._floor = self._view.last_vote_epoch
         self._grants: deque[tuple[int, int]] = deque()
         self._forgotten_epoch = self._view.last_vote_epoch
-        self._last_choice: dict[str, tuple[str, float]] = {}
-        """The last candidate voted for and the time of that vote, by the ID of the primary to be replaced."""
         self._is_voter = True
 
     def forget(self) -> None:
@@ -106,13 +106,13 @@ class Voter:
         self.update()
         return self._floor
 
-    def vote_for_replica(self, epoch: int, candidate_id: str, primary: ClusterNode) -> None:
+    def vote_for_replica(self, epoch: int, candidate: ClusterNode, primary: ClusterNode) -> None:
         """Vote for a replica to replace `primary`."""
-        now_ms = self._clock.now_ms
-        since_ms = now_ms - 2 * request_timeout_ms(self._view)
-        self._last_choice = {key: choice for key, choice in self._last_choice.items() if choice[1] > since_ms}
-        self._last_choice[primary.id] = (candidate_id, now_ms)
-        self._vote(epoch, candidate_id, primary.owned)
+        candidate.voted_at_ms = self._clock.now_ms
+        # 1. This node votes for B, whose other votes are delayed. 2. It helps to elect C in an earlier epoch.
+        # 3. C acknowledges writes. 4. B wins, and its epoch undoes them.
+        primary.reserved_epoch = max(primary.reserved_epoch, epoch)
+        self._vote(epoch, candidate.id, primary.owned)
 
     def _vote(self, epoch: int, candidate_id: str, slots: int) -> None:
         """Cast a vote for an epoch under which `slots` may be claimed."""
@@ -133,9 +133,9 @@ class Voter:
         epoch = primary.config_epoch
         return epoch < self._forgotten_epoch or any(at > epoch and slots & primary.owned for at, slots in self._grants)
 
-    def on_request(self, sender: ClusterNode, message: Message, *, is_paused: bool) -> None:
-        """Answer a candidate. `is_paused` means that this node has paused writes for a manual failover."""
-        epoch, raw, slots_epoch, claim, manual = message.body
+    def on_request(self, sender: ClusterNode, message: Message, *, active_pause: int) -> None:
+        """Answer a candidate. `active_pause` is the nonce of the manual failover that pauses this node, or 0."""
+        epoch, raw, slots_epoch, claim, manual, needed_pause = message.body
         primary = self._view.nodes.get(raw.hex())
         if primary is not None:
             primary.contested_at_ms = self._clock.now_ms
@@ -151,13 +151,14 @@ class Voter:
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, True), rumors)
             return
         assert primary is not None
-        if not self._may_vote(sender, epoch, primary, manual=manual):
+        has_resumed = primary is self._myself and needed_pause not in (0, active_pause)
+        if has_resumed or not self._may_vote(sender, epoch, primary, manual=manual):
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, max(self._floor, primary.reserved_epoch), False))
             return
-        if primary is self._myself and is_paused:
+        if primary is self._myself and active_pause:
             self.granted_epoch = epoch
             self._outbox.persist()
-        self.vote_for_replica(epoch, sender.id, primary)
+        self.vote_for_replica(epoch, sender, primary)
         self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,), mode)
         self._outbox.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")
 
@@ -182,8 +183,9 @@ class Voter:
             return False
         if manual and self._handoff.blocks_manual_failover(primary):
             return False
-        chosen, at_ms = self._last_choice.get(primary.id, (sender.id, 0.0))
-        return chosen == sender.id or self._clock.now_ms - at_ms >= VOTE_HOLD_MS
+        siblings = [node for node in self._view.member_index.replicas_of(primary.id) if node is not sender]
+        chosen = [node for node in siblings if not self._clock.has_waited(node.voted_at_ms, VOTE_HOLD_MS)]
+        return not self._poll_candidates(chosen)
 
     def _is_empty_candidate(self, candidate: ClusterNode, primary: ClusterNode) -> bool:
         """Return whether the candidate has no data while an electable sibling has some."""
@@ -205,14 +207,27 @@ class Voter:
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, not agreed), rumors)
 
     def may_elect_successor(self, primary: ClusterNode) -> bool:
-        """Return whether a recent vote of this node may still elect a successor to `primary`."""
-        choice = self._last_choice.get(primary.id)
-        return choice is not None and self._clock.now_ms - choice[1] < 2 * request_timeout_ms(self._view)
+        """Return whether a replica of `primary` may yet win an election, or has won without announcing it."""
+        # 1. B collects votes to replace A. 2. A returns, and gets a later epoch. 3. The votes reach B, however late.
+        # 4. Both acknowledge writes. So A has to wait until B has given up, or a majority has marked B as FAIL.
+        return self._poll_candidates(self._view.member_index.replicas_of(primary.id))
+
+    def is_contested(self, primary: ClusterNode) -> bool:
+        """Return whether a replica has just asked to replace `primary`. This ends even if no majority is left."""
+        if self._clock.has_waited(primary.contested_at_ms, VOTE_HOLD_MS):
+            return False
+        return self._clock.now_ms - primary.contested_at_ms < VOTE_HOLD_MS or self.may_elect_successor(primary)
+
+    def _poll_candidates(self, replicas: list[ClusterNode]) -> bool:
+        """Return whether any of these replicas was standing or leading when it last reported. If so, ask it again."""
+        standing = [node for node in replicas if node.has_reported(CANDIDATE) or node.has_reported(LEADING)]
+        self._detector.probe_some(standing)
+        return bool(standing) or (self._myself in replicas and self._is_standing())
 
     def reserve(self, epoch: int, primary: ClusterNode, target: ClusterNode) -> bool:
         """Vote to reserve `epoch` for `target`, which is `primary` itself or will claim slots from it.
 
-        Returns False if either has failed, or a recent vote may still elect a successor to either.
+        Returns False if either has failed, or may be getting a successor.
         """
         if any(not node.is_primary or node.failed or self.may_elect_successor(node) for node in (primary, target)):
             return False
@@ -223,11 +238,6 @@ class Voter:
         for node in (primary, target):
             node.reserved_epoch = max(node.reserved_epoch, epoch)
         return True
-
-
-def request_timeout_ms(view: ClusterView) -> int:
-    """Return how long a request for votes stays valid."""
-    return REQUEST_TIMEOUT_MS + REQUEST_TIMEOUT_PER_VOTER_MS * len(view.nodes)
 
 
 def slots_digest(slots: int) -> int:

@@ -11,7 +11,6 @@ import pytest
 from pyredis_cluster.admin.membership import forget_node
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.resharding.reshard import Goal, Resharder
 
 from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, read_version
 from tests.simulator.nodes.faults.membership import add
@@ -51,24 +50,6 @@ def known(name: str, symptom: str) -> Callable[[Test], Test]:
 
 
 slow_cluster = simulated(topology="cluster", shards=2, replicas=1, slow_s=1.0)
-
-
-@known("failover-needs-fast-disks", "no replica has won")
-@slow_cluster
-def test_killed_primary_is_replaced_on_slow_machines(world: World) -> None:
-    primary, replica = world.list_shards()[0]
-    primary.process.terminate(signal.SIGKILL)
-    world.timeline.wait_for_line("Failover election won", 3 * world.settings.timeout_ms / 1000)
-    assert replica.core.myself.is_primary, "no replica has won"
-
-
-@known("reshard-needs-fast-disks", "MigrationFailed")
-@slow_cluster
-def test_reshard_finishes_on_slow_machines(world: World) -> None:
-    source, target = world.list_primaries()
-    goal = Goal(frozenset([target.core.myself.id]), (0,))
-    Resharder([source.address], world.access, [goal], lambda _: None).run()
-    assert target.data.cluster.owns_all([0])
 
 
 @known("catalog-needs-fast-disks", "NOQUORUM")

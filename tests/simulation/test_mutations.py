@@ -268,7 +268,7 @@ def forget_votes_over_a_restart(patch: Patch) -> None:
 
 
 def promote_without_majority(patch: Patch) -> None:
-    def count(election: Election, ballot: Ballot) -> None:
+    def count(election: Election, ballot: Ballot, primary: Any) -> None:
         election._roles.promote(ballot.epoch, votes=None, may_drop_tail=True)
 
     patch.setattr(Election, "_count", count)
@@ -278,8 +278,8 @@ def count_votes_of_other_epochs(patch: Patch) -> None:
     on_ack = Election.on_ack
 
     def any_epoch(election: Election, sender: Any, message: Any) -> None:
-        if election._candidacy is not None and election._candidacy.ballot is not None:
-            message.body = (election._candidacy.ballot.epoch,)
+        if election.is_standing:
+            message.body = (election._state.ballot.epoch,)
         on_ack(election, sender, message)
 
     patch.setattr(Election, "on_ack", any_epoch)

@@ -10,7 +10,7 @@ from pyredis_cluster.gossip.model.effects import BecomePrimary, BecomeReplica, P
 from pyredis_cluster.gossip.model.member import BEHIND, LEARNER
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.gossip.model.nodes_conf import load
-from pyredis_cluster.gossip.model.position import CAN_LEAD, INTACT
+from pyredis_cluster.gossip.model.position import CAN_LEAD, CANDIDATE, INTACT
 from pyredis_cluster.gossip.ownership.voting import EPOCH_STEP, slots_digest
 
 from tests.support.cores import Bench, address, of_type, record
@@ -43,7 +43,8 @@ def ask(
     """Send a vote request to `voter` and return its reply."""
     claim = CLAIM if claim is None else claim
     voted = voter.core.view.last_vote_epoch
-    voter.receive(candidate, Kind.AUTH_REQUEST, epoch, bytes.fromhex(P), slots_epoch, claim, manual, epoch=epoch)
+    body = epoch, bytes.fromhex(P), slots_epoch, claim, manual, 0
+    voter.receive(candidate, Kind.AUTH_REQUEST, *body, epoch=epoch, flags=CAN_LEAD | INTACT | CANDIDATE)
     effects = voter.effects()
     acks = of_type(effects, Send, Kind.AUTH_ACK)
     assert bool(acks) != bool(of_type(effects, Send, Kind.AUTH_NACK))
@@ -56,7 +57,7 @@ def test_the_vote_is_saved_before_it_is_sent() -> None:
     voter = members(4)
     fail_primary(voter)
     voter.effects()
-    voter.receive(2, Kind.AUTH_REQUEST, 7, bytes.fromhex(P), 1, CLAIM, False, epoch=7)
+    voter.receive(2, Kind.AUTH_REQUEST, 7, bytes.fromhex(P), 1, CLAIM, False, 0, epoch=7)
     effects = voter.effects()
     assert isinstance(effects[0], Persist)
     assert effects[0].durable
@@ -69,7 +70,7 @@ def test_voter_votes_once_per_epoch_and_repeats_a_lost_reply() -> None:
     fail_primary(voter)
     assert ask(voter, 2, 7)
     assert not ask(voter, 3, 7)
-    voter.receive(2, Kind.AUTH_REQUEST, 7, bytes.fromhex(P), 1, CLAIM, False, epoch=7)
+    voter.receive(2, Kind.AUTH_REQUEST, 7, bytes.fromhex(P), 1, CLAIM, False, 0, epoch=7)
     assert voter.sent(Kind.AUTH_ACK)
 
 
@@ -91,15 +92,18 @@ def test_voter_waits_before_voting_for_a_sibling() -> None:
     fail_primary(voter)
     assert ask(voter, 2, 7)
     assert not ask(voter, 3, 8)
-    voter.now_ms += 500
+    voter.pass_time(500)
     assert ask(voter, 3, 9)
+    voter.receive(3, Kind.GOSSIP)
+    assert ask(voter, 2, 10), "the sibling has given up"
 
 
-def test_votes_may_be_out_of_epoch_order_and_the_highest_is_saved() -> None:
+def test_votes_for_different_shards_may_be_out_of_epoch_order_and_the_highest_is_saved() -> None:
     voter = members(4)
     fail_primary(voter)
     assert ask(voter, 2, 9)
-    assert ask(voter, 2, 7)
+    assert not ask(voter, 2, 7)
+    assert voter.core.voter.reserve(7, voter.core.myself, voter.core.myself)
     voter.core.outbox.persist()
     (persist,) = of_type(voter.effects(), Persist)
     assert "lastVoteEpoch 9" in persist.render()
@@ -111,7 +115,7 @@ def test_candidate_with_different_slots_is_rejected_with_the_newer_records() -> 
     voter.core.merge(taker)
     fail_primary(voter)
     voter.effects()
-    voter.receive(2, Kind.AUTH_REQUEST, 9, bytes.fromhex(P), 1, CLAIM, False, epoch=9)
+    voter.receive(2, Kind.AUTH_REQUEST, 9, bytes.fromhex(P), 1, CLAIM, False, 0, epoch=9)
     (refusal,) = voter.sent(Kind.AUTH_NACK)
     assert (int(RumorKind.RECORD), taker.packed) in refusal.message.rumors
     assert ask(voter, 2, 10, claim=slots_digest(SLOTS & ~1))
@@ -157,7 +161,7 @@ def test_restarted_voter_votes_only_after_confirmation_and_above_known_epochs() 
     voter = restarted(4, current_epoch=7)
     fail_primary(voter)
     voter.effects()
-    voter.receive(2, Kind.AUTH_REQUEST, 10, bytes.fromhex(P), 1, CLAIM, False, epoch=10)
+    voter.receive(2, Kind.AUTH_REQUEST, 10, bytes.fromhex(P), 1, CLAIM, False, 0, epoch=10)
     assert not of_type(voter.effects(), Send, Kind.AUTH_ACK)
     for number in (2, 3, 5):
         voter.hear_from(number)
@@ -394,6 +398,34 @@ def test_a_manual_failover_pauses_the_primary_and_waits_for_its_offset() -> None
     effects = primary.effects()
     assert of_type(effects, BecomeReplica) == [BecomeReplica(R, "10.0.0.2", 7000)]
     assert of_type(effects, ResumeWrites)
+
+
+def test_manual_failover_needs_a_vote_that_the_primary_casts_during_its_pause() -> None:
+    primary, replica = members(1), members(2)
+    admin.failover(replica.core, "", replica.now_ms)
+    primary.receive(2, Kind.MF_START, *replica.sent(Kind.MF_START)[0].message.body)
+    replica.receive(1, Kind.MF_OFFSET, *primary.sent(Kind.MF_OFFSET)[0].message.body)
+    request = replica.sent(Kind.AUTH_REQUEST)[0].message
+    primary.pass_time(MANUAL_PAUSE_MS)
+    primary.receive(2, Kind.AUTH_REQUEST, *request.body, epoch=request.epoch)
+    assert primary.sent(Kind.AUTH_NACK)
+    elect(replica, 3, 4, 5)
+    assert not of_type(replica.effects(), BecomePrimary)
+
+
+def test_votes_count_after_a_stall_once_the_candidate_is_confirmed() -> None:
+    bench = members(2)
+    bench.core.merger.remove_node(bench.core.nodes[S])
+    fail_primary(bench)
+    assert bench.sent(Kind.AUTH_REQUEST)
+    bench.now_ms += 5000
+    elect(bench, 4, 5)
+    assert not of_type(bench.effects(), BecomePrimary)
+    bench.hear_from(4)
+    bench.hear_from(5)
+    bench.pass_time(200)
+    assert bench.core.myself.is_primary
+    assert bench.core.stats.elections == 1
 
 
 def test_manual_failover_throttles_writes_while_the_replica_lags() -> None:

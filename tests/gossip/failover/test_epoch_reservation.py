@@ -5,7 +5,8 @@ from __future__ import annotations
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.effects import EpochReserved, Persist, Send
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
-from pyredis_cluster.gossip.ownership.voting import request_timeout_ms, slots_digest
+from pyredis_cluster.gossip.model.position import CANDIDATE, LEADING
+from pyredis_cluster.gossip.ownership.voting import slots_digest
 
 from tests.support.cores import Bench, address, of_type, record
 
@@ -33,7 +34,7 @@ def ask_for_epoch(bench: Bench, epoch: int, *, target: str = TARGET, slots: int 
 def ask_to_succeed(bench: Bench, epoch: int) -> list[Send]:
     """Request a vote for node 5 to replace node 1, and return it if it is granted."""
     body = (epoch, bytes.fromhex(PRIMARIES[0].id), 1, slots_digest(SLOTS[1]), True)
-    bench.receive(5, Kind.AUTH_REQUEST, *body, epoch=epoch)
+    bench.receive(5, Kind.AUTH_REQUEST, *body, 0, epoch=epoch, flags=CANDIDATE)
     return bench.sent(Kind.AUTH_ACK)
 
 
@@ -98,12 +99,16 @@ def test_reservation_blocks_elections_in_earlier_epochs() -> None:
     assert ask_to_succeed(bench, 10)
 
 
-def test_recent_vote_for_a_successor_blocks_reservations() -> None:
+def test_candidate_blocks_reservations_until_it_gives_up() -> None:
     for target, slots in ((TARGET, SLOTS[1]), (PRIMARIES[0].id, SLOTS[1])):
         bench = voter()
         assert ask_to_succeed(bench, 8)
         assert not ask_for_epoch(bench, 9, target=target, slots=slots)
-        bench.now_ms += 2 * request_timeout_ms(bench.core)
+        bench.now_ms += 3_600_000
+        assert not ask_for_epoch(bench, 9, target=target, slots=slots)
+        bench.receive(5, Kind.GOSSIP, flags=LEADING)
+        assert not ask_for_epoch(bench, 9, target=target, slots=slots), "it has won, and its record is on the way"
+        bench.receive(5, Kind.GOSSIP)
         assert ask_for_epoch(bench, 10, target=target, slots=slots)
 
 

@@ -91,7 +91,7 @@ def test_bumpepoch_is_rejected_while_the_primary_is_being_replaced() -> None:
 
 def ask_to_replace(bench: Bench, number: int) -> None:
     """Deliver a request for a vote to replace the given primary."""
-    bench.receive(3, Kind.AUTH_REQUEST, 5, bytes.fromhex(record(number).id), 3, 0, False, epoch=3)
+    bench.receive(3, Kind.AUTH_REQUEST, 5, bytes.fromhex(record(number).id), 3, 0, False, 0, epoch=3)
 
 
 def test_unreleased_slots_stay_unserved_after_a_restart(target: Bench) -> None:
@@ -155,6 +155,6 @@ def test_source_overrides_an_unused_offer_that_blocks_a_manual_failover_of_the_t
     source.core.handoff.record_offer(source.core.myself, source.core.nodes[THIRD.id], 9)
     source.pass_time(10)
     assert not source.core.handoff.blocks_failover()
-    source.receive(4, Kind.AUTH_REQUEST, 11, bytes.fromhex(THIRD.id), 3, 0, True, epoch=11)
+    source.receive(4, Kind.AUTH_REQUEST, 11, bytes.fromhex(THIRD.id), 3, 0, True, 0, epoch=11)
     source.core.tick(source.now_ms)
     assert source.sent(Kind.EPOCH_REQUEST)

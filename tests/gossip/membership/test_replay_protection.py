@@ -65,7 +65,7 @@ def test_unverified_process_only_gets_a_challenge(kind: Kind) -> None:
     rumor = (int(RumorKind.FAIL), bytes.fromhex(B), 1)
     body = {
         Kind.REPORT: (bytes.fromhex(B), 1, int(Evidence.REFUSED)),
-        Kind.AUTH_REQUEST: (9, bytes.fromhex(B), 0, 0, True),
+        Kind.AUTH_REQUEST: (9, bytes.fromhex(B), 0, 0, True, 0),
     }
     first.core.view.current_epoch = 50
     first.core.outbox.send(address(2), kind, body.get(kind, ()), (rumor,))

@@ -78,7 +78,7 @@ def test_failover_records_its_timeline() -> None:
     assert bench.core.stats.election_outcomes == {"won": 1}
 
 
-def test_rejected_and_expired_elections_are_counted_separately() -> None:
+def test_rejected_election_is_counted_and_an_unanswered_one_stays_open() -> None:
     bench = replica_of_a_failed_primary()
     stats = bench.core.stats
     assert stats.last_election is not None
@@ -87,7 +87,7 @@ def test_rejected_and_expired_elections_are_counted_separately() -> None:
     bench.effects()
     assert stats.election_outcomes == {"refused": 1}
     bench.pass_time(1500)
-    assert stats.election_outcomes["expired"]
+    assert (stats.elections, stats.last_election.outcome) == (2, "running")
 
 
 def test_refuted_suspicion_is_counted() -> None:

@@ -36,18 +36,6 @@ class KnownFault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "failover-needs-fast-disks": KnownFault(
-        "A ballot ends after a fixed time, so on slow machines a shard asks for one epoch after another.",
-        lambda settings: settings.is_slow_cluster,
-        r"unavailable: |stalled: .*drills: fail-over",
-        r"\[\d\d+ epochs were used up meanwhile\]|Starting a failover election.*Manual failover timed out",
-    ),
-    "reshard-needs-fast-disks": KnownFault(
-        "A slot handoff has fixed timeouts, so on slow machines `reshard` stalls.",
-        lambda settings: settings.is_slow_cluster and settings.shards > 1,
-        r"stalled: (the (drill|fault) reshard fails|.*drills: migrate-slots)",
-        r"Slot migration \w+ to \w+ failed|\[\d\d+ epochs were used up meanwhile\]",
-    ),
     "catalog-needs-fast-disks": KnownFault(
         "A change of the catalog has a fixed timeout, so on slow machines it fails although all nodes work.",
         lambda settings: settings.is_slow_cluster,
