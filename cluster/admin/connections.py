@@ -28,6 +28,12 @@ from .plan import Address
 CALL_TIMEOUT_MS = 3_000.0
 # A pipeline gets the default timeout once for each of this many commands.
 COMMANDS_PER_TIMEOUT = 256
+# These subcommands of CLUSTER may wait for fsyncs or for other nodes, and get the default timeout several times.
+_SAVING_SUBCOMMANDS = (
+    "ADDSLOTS", "ADDSLOTSRANGE", "BUMPEPOCH", "DELSLOTS", "FAILOVER", "FORGET", "MEET", "REPLICATE", "RESET",
+    "SET-CONFIG-EPOCH", "SETSLOT",
+)  # fmt: skip
+_SAVING_TIMEOUTS = 5
 # Limits the replies that the node and this process buffer.
 PIPELINE_COMMANDS_MAX = 2_048
 # Nodes are queried in parallel, so that the timeouts of unreachable nodes overlap.
@@ -141,6 +147,8 @@ class AdminConnection(Closeable):
         remaining = iter(commands)
         while batch := list(islice(remaining, PIPELINE_COMMANDS_MAX)):
             default_ms = self.access.timeout_ms * ceil(len(batch) / COMMANDS_PER_TIMEOUT)
+            if any(len(args) > 1 and args[0] == "CLUSTER" and args[1] in _SAVING_SUBCOMMANDS for args in batch):
+                default_ms *= _SAVING_TIMEOUTS
             try:
                 replies += self._connect().pipeline(batch, default_ms if timeout_ms is None else timeout_ms)
             except TransportError as error:

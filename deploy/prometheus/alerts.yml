@@ -237,6 +237,15 @@ groups:
     annotations:
       summary: A local command has overridden the catalog
       remedy: Set the value that you want with `config set` or `acl apply`.
+  - alert: PyredisSlowDisk
+    expr: redis_findings{kind="slow_disk"} > 0
+    for: 10m
+    labels:
+      kind: slow_disk
+      severity: warning
+    annotations:
+      summary: A node's disk is slow
+      remedy: Give the node a faster or less busy disk. Then run CLUSTER SAVECONFIG on it twice, to measure again.
   - alert: PyredisClockSkew
     expr: max by (job, namespace) (redis_time_seconds - timestamp(redis_time_seconds) - scrape_duration_seconds) - min by
       (job, namespace) (redis_time_seconds - timestamp(redis_time_seconds)) > 1

@@ -385,7 +385,8 @@ class Detector:
         subject.suspected = True
         subject.suspected_at_ms = self._clock.now_ms
         self._outbox.stats.suspicions += 1
-        self._outbox.log("notice", f"Suspecting node {subject.label} of having failed.")
+        cause = "having failed" if evidence == Evidence.REFUSED else "being slow or down"
+        self._outbox.log("notice", f"Suspecting node {subject.label} of {cause}.")
         origin = (subject.id not in self._rumored or len(self._view.nodes) > EAGER_ALL_MAX) and self._acquire_alarm()
         self._outbox.broadcast(self._suspect_rumor(subject, evidence), bytes.fromhex(subject.id), origin=origin)
 
@@ -429,7 +430,7 @@ class Detector:
         sender.ping_sent_ms = NEVER
         was_suspected = sender.suspected or sender.failed or sender.refused_at_ms != NEVER
         late = trip_ms >= self._config.probe_timeout_ms
-        if self.health_penalty and not late:
+        if self.health_penalty and trip_ms < self._clock.retry_delay_ms(self._config.probe_timeout_ms):
             self.health_penalty -= 1
         is_routine = not (was_suspected or late or probe.relay is not None or sender.reported_at_ms != NEVER)
         self._clear_suspicion(sender)

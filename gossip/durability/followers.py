@@ -33,6 +33,8 @@ JOIN_LAG_BYTES: Final = 1 << 20
 """A replica becomes a follower once it is less than this far behind. Replies then wait for it to catch up."""
 CHECK_PERIOD_MS: Final = 100.0
 """How often the leader checks that its followers keep up."""
+FSYNCS_PER_CHANGE: Final = 4
+"""The leader saves a new in-sync set, and then the voters do. Each save takes two fsyncs."""
 
 
 @dataclass(slots=True)
@@ -229,7 +231,10 @@ class Followers:
         return True
 
     def _is_late(self, follower: _Follower) -> bool:
-        return self._clock.now_ms - min(follower.owed_since_ms, follower.asked_since_ms) > self._config.absence_max_ms
+        # Changing the set makes the followers save, too. If that made one late, the set would change without end.
+        change_ms = FSYNCS_PER_CHANGE * self._outbox.stats.fsync_ms + self._clock.round_trip_ms
+        waited_ms = self._clock.now_ms - min(follower.owed_since_ms, follower.asked_since_ms)
+        return waited_ms > self._config.absence_max_ms + change_ms
 
     def _needs_busy_followers(self) -> bool:
         """Return whether writes would fail without the late followers, so that it is better to wait for a busy one."""

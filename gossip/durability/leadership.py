@@ -264,7 +264,7 @@ class Leadership:
             return "no quorum"
         if self.is_recovering:
             return self.recovery_reason()
-        if self._clock.now_ms - self._waiting_since_ms > self._config.node_timeout_ms:
+        if self._clock.has_waited(self._waiting_since_ms, self._config.node_timeout_ms):
             return "no majority has agreed on the in-sync set"
         return ""
 

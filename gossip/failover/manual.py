@@ -26,8 +26,9 @@ from ..state.clock import Clock
 from ..state.outbox import Outbox
 
 MANUAL_TIMEOUT_MS = 5000
-"""How long the replica tries (Redis: CLUSTER_MF_TIMEOUT). The primary pauses twice as long, unless it is cancelled."""
+"""How long the replica tries (Redis: CLUSTER_MF_TIMEOUT)."""
 MANUAL_PAUSE_MS = 2 * MANUAL_TIMEOUT_MS
+"""How long the primary pauses writes if the replica neither takes over nor cancels."""
 CATCH_UP_MS = 3500
 """How long the primary throttles writes for a lagging replica before it pauses them anyway.
 

@@ -29,7 +29,6 @@ from .removals import Removals
 from .replay_protection import ReplayProtection
 from .unsharded_databases import UnshardedDatabases
 
-MEET_TIMEOUT_MS = 15_000
 MEET_REPEAT_MS = 250
 HANDSHAKES_MAX = 1024
 SYNC_INTERVAL_MS = 400
@@ -113,11 +112,11 @@ class Membership:
     # MEET
 
     def start_handshake(self, address: Address) -> None:
-        """Send MEET to a bus address until it is accepted or MEET_TIMEOUT_MS has passed."""
+        """Send MEET to a bus address until it is accepted or times out."""
         if address in self._handshakes or len(self._handshakes) >= HANDSHAKES_MAX:
             return
         now_ms = self._clock.now_ms
-        handshake = _Handshake(self._rng.getrandbits(32), now_ms + MEET_TIMEOUT_MS, now_ms)
+        handshake = _Handshake(self._rng.getrandbits(32), now_ms + self._config.meet_timeout_ms, now_ms)
         self._handshakes[address] = handshake
         self._send_meet(address, handshake)
 
@@ -184,7 +183,7 @@ class Membership:
         if earlier and now_ms < earlier.deadline_ms and earlier.inviter_id != message.sender and earlier.slots & slots:
             raise Dropped("unknown_sender")
         if slots:
-            self._invitation = _Invitation(message.sender, slots, now_ms + MEET_TIMEOUT_MS)
+            self._invitation = _Invitation(message.sender, slots, now_ms + self._config.meet_timeout_ms)
 
     def _find_conflict(self, theirs: int, unsharded_digest: int) -> str:
         """Return why this cluster cannot merge with one that has assigned the slots `theirs`, or ""."""

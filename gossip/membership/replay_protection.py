@@ -153,7 +153,8 @@ class ReplayProtection:
         now_ms = self._clock.now_ms
         found = self._challenges.get(node_id)
         if found is None or now_ms >= found.expires_at_ms:
-            found = Challenge(self._rng.getrandbits(32) | 1, now_ms, now_ms + CHALLENGE_TTL_MS)
+            ttl_ms = self._clock.stretch_fully_ms(CHALLENGE_TTL_MS)  # No delay of a new process has been measured.
+            found = Challenge(self._rng.getrandbits(32) | 1, now_ms, now_ms + ttl_ms)
             self._challenges.pop(node_id, None)
             self._challenges[node_id] = found
             while len(self._challenges) > CHALLENGES_MAX:

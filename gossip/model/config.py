@@ -12,6 +12,7 @@ PROBE_PERIOD_MAX_MS: Final = 200.0
 PROBE_PERIOD_MIN_MS: Final = 10.0
 REJOIN_DELAY_MIN_MS = 500
 REJOIN_DELAY_MAX_MS = 5000
+MEET_TIMEOUT_MIN_MS = 15_000
 
 
 @dataclass(slots=True)
@@ -67,6 +68,11 @@ class ClusterConfig:
     def absence_max_ms(self) -> float:
         """The stall after which this node may have been marked FAIL and replaced."""
         return self.node_timeout_ms - self.probe_period_ms
+
+    @property
+    def meet_timeout_ms(self) -> float:
+        """How long an invitation lasts."""
+        return max(MEET_TIMEOUT_MIN_MS, self.node_timeout_ms)
 
     @property
     def rejoin_delay_ms(self) -> float:

@@ -106,6 +106,12 @@ class BusStats:
     syncs: int = 0
     sync_sent_bytes: int = 0
     sync_received_bytes: int = 0
+    fsyncs_ms: list[int] = field(default_factory=lambda: [0, 0, 0])
+
+    @property
+    def fsync_ms(self) -> int:
+        """How long an fsync takes: the median of the last three saves of nodes.conf, which the driver times."""
+        return sorted(self.fsyncs_ms)[1]
 
     def reset_round_trips(self) -> None:
         self.round_trips = RoundTrips()

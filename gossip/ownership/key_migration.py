@@ -77,7 +77,8 @@ class KeyMigration:
         self._queries = {at: query for at, query in self._queries.items() if self._clock.now_ms < query.expires_at_ms}
         query = self._queries.get((owner, slot))
         if query is None:
-            query = _Query(self._rng.getrandbits(32), self._clock.now_ms + QUERY_TIMEOUT_MS, self._clock.now_ms)
+            expires_at_ms = self._clock.now_ms + self._clock.stretch_ms(QUERY_TIMEOUT_MS)
+            query = _Query(self._rng.getrandbits(32), expires_at_ms, self._clock.now_ms)
             self._queries[owner, slot] = query
         if query.keys is not None:
             del self._queries[owner, slot]
@@ -96,7 +97,7 @@ class KeyMigration:
         slot, nonce, keys = message.body
         query = self._queries.get((sender, slot))
         if query is not None and query.nonce == nonce:
-            query.keys = keys
+            query.keys, query.expires_at_ms = keys, self._clock.now_ms + QUERY_TIMEOUT_MS
             self._outbox.emit(KeysCounted())
 
     # After the claim

@@ -9,7 +9,7 @@ from ..model.config import ClusterConfig
 ROUND_TRIP_SAMPLES: Final = 7
 RETRY_ROUND_TRIPS: Final = 3
 RETRY_PER_DATAGRAM_MS: Final = 4.0
-DELAYS_PER_TIMEOUT: Final = 8
+DELAYS_PER_TIMEOUT: Final = 10
 """How many round trips and saves of nodes.conf an exchange between members can take, one after another."""
 DELAY_MEMORY_MS: Final = 30_000
 
@@ -41,23 +41,25 @@ class Clock:
 
     def record_delay(self, delay_ms: float) -> None:
         """Remember the longest delay, until none of at least half its length has occurred for a while."""
-        if self.has_waited(self._delay_seen_at_ms, DELAY_MEMORY_MS):
+        if delay_ms > 2 * self._config.node_timeout_ms:
+            return  # That was an outage. Even the two fsyncs of a save must not take so long.
+        if self.now_ms - self._delay_seen_at_ms > DELAY_MEMORY_MS + DELAYS_PER_TIMEOUT * self.delay_ms:
             self.delay_ms = 0.0
         if 2 * delay_ms >= self.delay_ms:
             self.delay_ms = min(max(self.delay_ms, delay_ms), float(self._config.node_timeout_ms))
             self._delay_seen_at_ms = self.now_ms
 
     def back_off(self, timeout_ms: float) -> None:
-        """Double a timeout that has run out, in case the cause was a delay that probes do not show."""
-        self.record_delay(2 * self.delay_ms + timeout_ms / DELAYS_PER_TIMEOUT)
+        """Double a stretched timeout for the next attempt, in case of a delay that probes do not show."""
+        self.record_delay(min(2 * self.stretch_ms(timeout_ms), self.stretch_fully_ms(0)) / DELAYS_PER_TIMEOUT)
 
     def stretch_ms(self, timeout_ms: float) -> float:
-        """Lengthen a timeout that suits fast machines by the delays that this node has seen."""
-        return timeout_ms + DELAYS_PER_TIMEOUT * self.delay_ms
+        """Lengthen a timeout that suits fast machines, if the delays that this node has seen need more."""
+        return max(timeout_ms, DELAYS_PER_TIMEOUT * self.delay_ms)
 
     def stretch_fully_ms(self, timeout_ms: float) -> float:
         """Return the most that `stretch_ms` can return, on any member."""
-        return timeout_ms + DELAYS_PER_TIMEOUT * self._config.node_timeout_ms
+        return max(timeout_ms, DELAYS_PER_TIMEOUT * float(self._config.node_timeout_ms))
 
     def has_waited(self, since_ms: float, timeout_ms: float) -> bool:
         """Return whether a stretched timeout has run out. Delays during the wait count too."""

@@ -76,6 +76,7 @@ def health_fields(core: ClusterCore, *, is_listening: bool) -> Fields:
     trips = stats.round_trips
     fields: Fields = {
         "cluster_bus_tcp_port": "listening" if is_listening else "retrying",
+        "cluster_fsync_ms": stats.fsync_ms,
         "cluster_stats_dropped": stats.dropped.total(),
         "cluster_stats_probes_answered": trips.count,
         "cluster_stats_probes_unanswered": stats.probes_unanswered,

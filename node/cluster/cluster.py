@@ -61,6 +61,10 @@ class Cluster:
     def config_epoch(self) -> int:
         return self.core.myself.config_epoch
 
+    def stretch_ms(self, timeout_ms: int) -> int:
+        """Lengthen a timeout for another node by the delays that the bus has seen."""
+        return int(self.core.clock.stretch_ms(timeout_ms))
+
     def primary_address(self, node_id: str) -> tuple[str, int]:
         """Return the host and port at which other nodes reach a primary, or raise CommandError if it is not one."""
         node = self.core.nodes.get(node_id)
@@ -199,7 +203,7 @@ class Cluster:
             nonlocal deadline_ms
             if after is not None and not after.is_saved:
                 return None if may_wait and after.is_saved is None else self._dispatcher.fail(command, NOT_SAVED)
-            deadline_ms = deadline_ms or clock.monotonic_ms + ANSWER_WAIT_MS
+            deadline_ms = deadline_ms or clock.monotonic_ms + self.stretch_ms(ANSWER_WAIT_MS)
             if may_wait and not self.driver.can_take_input:
                 return None
             try:
@@ -214,7 +218,7 @@ class Cluster:
                 self.driver.apply_effects()
             return OK
 
-        timeout_ms = ANSWER_WAIT_MS if after is None else CHECKPOINT_TIMEOUT_MS
+        timeout_ms = self.stretch_ms(ANSWER_WAIT_MS) if after is None else CHECKPOINT_TIMEOUT_MS
         return attempt(may_wait=client.may_block) or self._blocking.block_until(
             client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )

@@ -15,6 +15,7 @@ from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model import effects
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
 
+from ..findings.reports import SLOW_FSYNC_MS
 from ..host.logging import VERBOSE
 from ..host.system import HOST
 from ..networking.reactor import Reactor
@@ -125,11 +126,19 @@ class CoreDriver:
 
     def save(self) -> None:
         """Write nodes.conf (CLUSTER SAVECONFIG), or raise OSError."""
-        self._file.save(self.core.dump())
+        self._save(self.core.dump(), durable=True)
+
+    def _save(self, text: str, *, durable: bool) -> None:
+        stats, started_ns = self.core.stats, HOST.monotonic_ns()
+        self._file.save(text, durable=durable)
+        was_slow, fsyncs = stats.fsync_ms >= SLOW_FSYNC_MS, 2 if durable else 1
+        stats.fsyncs_ms = [*stats.fsyncs_ms[1:], (HOST.monotonic_ns() - started_ns) // 1_000_000 // fsyncs]
+        if stats.fsync_ms >= SLOW_FSYNC_MS and not was_slow:
+            self.report("warning", f"The disk is slow: an fsync takes {stats.fsync_ms} ms, which delays failovers.")
 
     def _persist(self, effect: effects.Persist) -> None:
         try:
-            self._file.save(effect.render(), durable=effect.durable)
+            self._save(effect.render(), durable=effect.durable)
         except OSError as error:
             log.critical("Fatal: can't update cluster config file: %s", error)
             # As in Redis, exit at once rather than act on a vote or an epoch that is not on disk.

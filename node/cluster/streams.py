@@ -114,6 +114,9 @@ class BusStreams:
             else:
                 sock.close()
 
+    def _move_on_after(self, seconds: float) -> trio.CancelScope:
+        return trio.move_on_after(self._driver.core.clock.stretch_ms(1000 * seconds) / 1000)
+
     async def _serve_inbound(self, raw: trio.abc.Stream, host: str) -> None:
         try:
             with self._watch_tls():
@@ -122,7 +125,7 @@ class BusStreams:
                     if (purpose := await self._authenticate(handshake, host)) and self._inbound < INBOUND_MAX:
                         self._inbound += 1
                         try:
-                            with trio.move_on_after(EXCHANGE_SECONDS_MAX):
+                            with self._move_on_after(EXCHANGE_SECONDS_MAX):
                                 await self.handlers[purpose](handshake)
                         finally:
                             self._inbound -= 1
@@ -131,7 +134,7 @@ class BusStreams:
 
     async def _authenticate(self, handshake: Handshake, host: str) -> Purpose | None:
         """Return the purpose of an inbound connection, or None if it fails to prove the secret or is evicted."""
-        core, scope = self._driver.core, trio.move_on_after(HANDSHAKE_SECONDS_MAX)
+        core, scope = self._driver.core, self._move_on_after(HANDSHAKE_SECONDS_MAX)
         is_member = any(node.known_ip == host for node in core.nodes.values())
 
         def register(*, has_greeted: bool) -> None:
@@ -158,7 +161,7 @@ class BusStreams:
             return
         self._outbound += 1
         try:
-            with trio.move_on_after(EXCHANGE_SECONDS_MAX), self._watch_tls():
+            with self._move_on_after(EXCHANGE_SECONDS_MAX), self._watch_tls():
                 async with self.connect(node, address, Purpose.SYNC) as handshake:
                     await self._exchange(handshake.stream, initiator=True)
         except (OSError, ChannelError) as error:

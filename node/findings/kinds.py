@@ -169,6 +169,10 @@ class Kind(Enum):
         "warning", "tools", "Users and settings could not be checked",
         "Log in as a user who may run CATALOG STATUS and ACL LIST.",
     )
+    SLOW_DISK = (
+        "warning", "node", "A node's disk is slow",
+        "Give the node a faster or less busy disk. Then run CLUSTER SAVECONFIG on it twice, to measure again.",
+    )
     CLOCK_SKEW = (
         "warning", "tools", "The nodes' clocks differ",
         "Synchronize the hosts' clocks with NTP, or keys expire early or late after a failover.",

@@ -9,6 +9,7 @@ from .kinds import Finding, Kind
 Info = Mapping[str, str]
 
 CERTIFICATE_WARNING_S = 14 * 86400
+SLOW_FSYNC_MS = 100
 _UNITS_S = {"days": 86400, "h": 3600, "min": 60}
 _WRITE_ERRORS = {
     "MISCONF": (Kind.UNHEALTHY_COPY, "it cannot write to its disk"),
@@ -37,6 +38,8 @@ def examine_node(name: str, info: Info, *, has_slots: bool, is_replica: bool) ->
         yield Finding(Kind.LIBRARY_DISABLED, f"{name} failed to load {count} of its function libraries")
     if info.get("cluster_import_in_progress") == "1" and not is_replica:
         yield Finding(Kind.IMPORT_UNFINISHED, "an import is unfinished, so keys neither expire nor are evicted")
+    if (fsync_ms := int(info.get("cluster_fsync_ms", 0))) >= SLOW_FSYNC_MS:
+        yield Finding(Kind.SLOW_DISK, f"{name} has a slow disk: an fsync takes {fsync_ms} ms, which delays failovers")
     yield from _examine_copy(name, info, has_slots=has_slots)
     yield from _examine_certificates(name, info)
     if info.get("cluster_durability") == "sync":

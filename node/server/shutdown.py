@@ -81,13 +81,19 @@ class Shutdown:
     def __post_init__(self) -> None:
         self._options: ShutdownOptions | None = None
         self._phase = _Phase.IDLE
-        self.deadline_ms = 0
-        """The deadline of the current phase, on `Clock.monotonic_ms`."""
+        self._entered_ms = self._timeout_ms = 0
         self.is_clean = False
         """Whether the node is stopping with everything saved that it was asked to save."""
         self._waiting: list[Client] = []
         if self.cluster is not None:
             self.cluster.driver.handle(BecomeReplica, lambda effect: self._on_demotion())
+
+    @property
+    def deadline_ms(self) -> int:
+        """The deadline of the current phase, on `Clock.monotonic_ms`."""
+        if self._phase is _Phase.FAILOVER and self.cluster is not None:
+            return self._entered_ms + self.cluster.stretch_ms(self._timeout_ms)
+        return self._entered_ms + self._timeout_ms
 
     def request(self, options: ShutdownOptions) -> bool:
         """Shut down, at once or after waiting for replicas. Return False if that has already failed."""
@@ -107,7 +113,7 @@ class Shutdown:
     def _enter(self, phase: _Phase, timeout_ms: int) -> None:
         self.context.clock.update_if_stale()  # The caller may be a signal handler, or have waited for the disk.
         self._phase = _TRANSITIONS.move(self._phase, phase)
-        self.deadline_ms = self.context.clock.monotonic_ms + timeout_ms
+        self._entered_ms, self._timeout_ms = self.context.clock.monotonic_ms, timeout_ms
 
     def _become_idle(self) -> None:
         self._phase = _TRANSITIONS.move(self._phase, _Phase.IDLE)

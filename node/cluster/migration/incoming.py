@@ -234,11 +234,13 @@ class IncomingMigration:
             return self._claim(epoch) if is_ready() and not self._cluster.is_handoff_in_progress() else None
 
         def give_up(client: Client) -> bytes:
+            self._cluster.core.clock.back_off(CLAIM_TIMEOUT_MS)
             return self._claim(epoch) if is_ready() else CommandError("I can't take over slots now").encode()
 
         reply = claim_when_possible()
         if reply is None:
-            self._blocking.block_until(self.client, args, CLAIM_TIMEOUT_MS, claim_when_possible, give_up)
+            timeout_ms = self._cluster.stretch_ms(CLAIM_TIMEOUT_MS)
+            self._blocking.block_until(self.client, args, timeout_ms, claim_when_possible, give_up)
             return NO_REPLY
         return reply
 
@@ -266,7 +268,7 @@ class IncomingMigration:
         migrations = self._migrations
         try:
             self._require_claimable()
-            migrations.pause_writes(self.job, RELEASE_WAIT_MS)
+            migrations.pause_writes(self.job, self._cluster.stretch_ms(RELEASE_WAIT_MS))
             self._cluster.claim_slots(self.job.slots, epoch)
         except CommandError as error:
             migrations.resume_writes(self.job)

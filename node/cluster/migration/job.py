@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from pyredis_cluster.gossip.model.slots import slot_ranges
+from pyredis_cluster.gossip.model.transitions import Transitions
 
 JOBS_KEPT_MAX = 128
 """How many ended jobs are still reported."""
@@ -32,6 +33,34 @@ class JobState(enum.Enum):
     def is_final(self) -> bool:
         """Whether the job has ended."""
         return self in (JobState.SUCCESS, JobState.FAILED, JobState.CANCELLED)
+
+
+_ABORTED = {JobState.FAILED, JobState.CANCELLED}
+_ENDED: dict[JobState, set[JobState]] = {JobState.SUCCESS: set(), JobState.FAILED: set(), JobState.CANCELLED: set()}
+_SOURCE_TRANSITIONS = Transitions(
+    {
+        JobState.WAITING: {JobState.CONNECTING, *_ABORTED},
+        JobState.CONNECTING: {JobState.SNAPSHOT, *_ABORTED},
+        JobState.SNAPSHOT: {JobState.STREAMING, *_ABORTED},
+        JobState.STREAMING: {JobState.PAUSED, *_ABORTED},
+        JobState.PAUSED: {JobState.HANDOFF, JobState.STREAMING, *_ABORTED},  # A slow save postpones the handoff.
+        JobState.HANDOFF: {JobState.CLEANUP, JobState.FAILED},
+        JobState.CLEANUP: {JobState.SUCCESS},
+        **_ENDED,
+    }
+)
+_TARGET_TRANSITIONS = Transitions(
+    {
+        # An incoming job goes from WAITING to SNAPSHOT, and ends. The other states are those of a request.
+        # A request returns to SNAPSHOT whenever the source starts another attempt.
+        JobState.WAITING: {JobState.SNAPSHOT, JobState.CONNECTING},
+        JobState.CONNECTING: {JobState.SNAPSHOT, JobState.RETRYING, JobState.CANCELLED},
+        JobState.RETRYING: {JobState.SNAPSHOT, JobState.CONNECTING, JobState.CANCELLED},
+        JobState.SNAPSHOT: {JobState.SNAPSHOT, JobState.HANDOFF, JobState.RETRYING, *_ENDED},
+        JobState.HANDOFF: {JobState.SNAPSHOT, JobState.HANDOFF, JobState.RETRYING, JobState.SUCCESS},
+        **_ENDED,
+    }
+)
 
 
 @dataclass(eq=False)
@@ -61,8 +90,8 @@ class Job:
     """When the outcome was decided, which is before the cleanup."""
 
     def transition(self, state: JobState, unix_ms: int, message: str = "") -> None:
-        """Move to `state`. A job that has ended cannot change any more."""
-        assert not self.state.is_final, f"{self.name} has ended"
+        """Move to `state`, and record the time."""
+        (_SOURCE_TRANSITIONS if self.exporting else _TARGET_TRANSITIONS).move(self.state, state)
         if self.state in (JobState.WAITING, JobState.RETRYING) and not state.is_final:
             self.started_unix_ms = unix_ms
         if self.ended_unix_ms < 0 and (state.is_final or state is JobState.CLEANUP):

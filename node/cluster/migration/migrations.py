@@ -406,7 +406,7 @@ class Migrations:
 
     def responsive_replicas(self) -> list[ReplicaLink]:
         """Return the links of the replicas that an incoming job waits for."""
-        oldest_ms = self.context.clock.monotonic_ms - REPLICA_SILENCE_MS
+        oldest_ms = self.context.clock.monotonic_ms - self.cluster.stretch_ms(REPLICA_SILENCE_MS)
         links = self.replication.primary.links.values()
         return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
 

@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import logging
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import trio
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -46,6 +45,9 @@ WINDOW_BYTES = 4 << 20
 
 HANDOFF_BACKLOG_BYTES = 128 * 1024
 """Writes are paused for the handoff once the target is less than this far behind."""
+
+FAST_ROUND_TRIP_MS = 50
+"""With longer round trips, more writes are on the wire. The backlog and the throttle's period grow in proportion."""
 
 TAIL_MAX_BYTES = 256 << 20
 """The job fails if more writes than this are waiting to be sent."""
@@ -87,12 +89,12 @@ class _JobError(Exception):
     """The job cannot continue."""
 
 
-@contextmanager
-def _fail_after(timeout_ms: int, reason: str) -> Iterator[None]:
-    with trio.move_on_after(timeout_ms / 1000) as scope:
-        yield
-    if scope.cancelled_caught:
-        raise _JobError(reason)
+class _Timeout(NamedTuple):
+    """Fails the job with the reason from `explain`, once the stretched `duration_ms` has passed."""
+
+    since_ms: float
+    duration_ms: int
+    explain: Callable[[], str]
 
 
 class _TargetLink(Link):
@@ -166,6 +168,15 @@ class OutgoingMigration:
         return self._unanswered_bytes + self._tail.size_bytes
 
     @property
+    def _slowdown(self) -> int:
+        return max(1, int(self._cluster.core.clock.round_trip_ms / FAST_ROUND_TRIP_MS))
+
+    @property
+    def _excess_bytes(self) -> int:
+        """By how much the target is too far behind for the handoff."""
+        return self._behind_bytes - min(self._slowdown * HANDOFF_BACKLOG_BYTES, WINDOW_BYTES)
+
+    @property
     def _is_rate_limited(self) -> bool:
         return self._clock.monotonic_ms < self._rate_limit.due_ms
 
@@ -185,10 +196,10 @@ class OutgoingMigration:
             await self._send_snapshot()
             for _ in range(HANDOFF_ATTEMPTS_MAX):
                 await self._catch_up()
-                with _fail_after(HANDOFF_TIMEOUT_MS, "the target did not answer in time"):
-                    self._pause_writes()
-                    if await self._drain():
-                        await self._hand_off()
+                self._pause_writes()
+                timeout = self._start_timeout(HANDOFF_TIMEOUT_MS, lambda: "the target did not answer in time")
+                if await self._drain(timeout):
+                    await self._hand_off(timeout)
                 # Resume writes until the target has saved. That suffices unless more reach a disk here meanwhile.
                 self.job.transition(JobState.STREAMING, self._clock.real_unix_ms)
                 self._resume_writes()
@@ -196,14 +207,27 @@ class OutgoingMigration:
         except _JobError as error:
             self.fail(str(error))
 
-    async def _until(self, condition: Callable[[], object]) -> None:
+    def _start_timeout(self, duration_ms: int, explain: Callable[[], str]) -> _Timeout:
+        return _Timeout(self._clock.monotonic_ms, duration_ms, explain)
+
+    def _check_timeout(self, timeout: _Timeout) -> float:
+        """Return the milliseconds that are left, or raise _JobError. A failed target gets no extra time."""
+        is_alive = self.job.target_id not in self._cluster.core.failed
+        duration_ms = self._cluster.stretch_ms(timeout.duration_ms) if is_alive else timeout.duration_ms
+        if (left_ms := timeout.since_ms + duration_ms - self._clock.monotonic_ms) > 0:
+            return left_ms
+        if is_alive:
+            self._cluster.core.clock.back_off(HANDOFF_TIMEOUT_MS)
+        raise _JobError(timeout.explain())
+
+    async def _until(self, condition: Callable[[], object], timeout: _Timeout | None = None) -> None:
         """Check a condition after each `wake`. If the check itself cancels the task, this does not return."""
         task = self._task
         while True:
             self._changed = trio.Event()
             if condition() and not task.cancel_called:
                 return
-            await self._reactor.wait(self._changed)
+            await self._reactor.wait(self._changed, self._check_timeout(timeout) if timeout else None)
 
     def wake(self) -> None:
         """Let the task check what it is waiting for."""
@@ -214,7 +238,7 @@ class OutgoingMigration:
         if not self._cluster.owns_all(self.job.slots):
             self.fail("this node does not own the slots any more")
         elif self._link is not None:
-            self._link.expire(SILENCE_TIMEOUT_MS)
+            self._link.expire(self._cluster.stretch_ms(SILENCE_TIMEOUT_MS))
         self.wake()
 
     # Phases
@@ -252,8 +276,8 @@ class OutgoingMigration:
 
         while not snapshot.is_finished:
             await self._until(lambda: snapshot.error or may_send())
-            with _fail_after(SNAPSHOT_TIMEOUT_MS, "the snapshot's child process makes no progress"):
-                await self._until(lambda: snapshot.error or snapshot.pipelines or snapshot.is_finished)
+            timeout = self._start_timeout(SNAPSHOT_TIMEOUT_MS, lambda: "the snapshot's child process makes no progress")
+            await self._until(lambda: snapshot.error or snapshot.pipelines or snapshot.is_finished, timeout)
             if snapshot.error is not None:
                 raise _JobError(f"the snapshot failed: {snapshot.error}")
             if pipeline := snapshot.pop():
@@ -263,47 +287,54 @@ class OutgoingMigration:
         """Wait until the target has nearly all writes and has saved the snapshot, and an epoch is reserved."""
 
         def is_near() -> bool:
-            return self._behind_bytes < HANDOFF_BACKLOG_BYTES and not self._is_rate_limited
+            return self._excess_bytes < 0 and not self._is_rate_limited
 
-        self._epoch = 0
-        while not self._epoch:
+        await self._until(is_near)
+        if self._needs_first_save():
+            self._request_save()
+        if self._save is not None:
+            await self._wait_for_save(self._save)
             await self._until(is_near)
-            if self._needs_first_save():
-                self._request_save()
-            if self._save is not None:
-                await self._wait_for_save(self._save)
-            reason = "no majority of the cluster approved the handoff; check that most nodes are reachable"
-            with _fail_after(VOTES_TIMEOUT_MS, reason):
-                await self._until(lambda: not is_near() or self._needs_first_save() or self._reserve_epoch())
+        await self._until(self._reserve_epoch, self._start_timeout(VOTES_TIMEOUT_MS, self._explain_missing_votes))
 
-    async def _drain(self) -> bool:
+    def _explain_missing_votes(self) -> str:
+        core = self._cluster.core
+        voters = core.view.voters()
+        reachable = sum(not voter.failed and not core.detector.evidence(voter) for voter in voters)
+        if reachable < core.view.majority():
+            return f"no majority approved the handoff, because only {reachable} of {len(voters)} voters are reachable"
+        cause = core.health.reason or "the voters are slow, or busy with a failover or another handoff"
+        return f"no majority approved the handoff in time ({cause}); run `pyredis-cluster check`"
+
+    async def _drain(self, timeout: _Timeout) -> bool:
         """Wait until the target has every write, as durably as this shard. Return False if it saves too slowly."""
-        save_deadline = trio.current_time() + PAUSED_SAVE_WAIT_MS / 1000
+        save_deadline = trio.current_time() + self._cluster.stretch_ms(PAUSED_SAVE_WAIT_MS) / 1000
         while True:
             # Losing slots under an epoch that is not confirmed yet would disconnect the clients with held replies.
-            await self._until(lambda: not self._behind_bytes and self._cluster.is_claim_confirmed())
+            await self._until(lambda: not self._behind_bytes and self._cluster.is_claim_confirmed(), timeout)
             if not (self._needs_first_save() or self._needs_another_save()):
                 return True
             self._request_save()
-            await self._until(lambda: not self._behind_bytes)
+            await self._until(lambda: not self._behind_bytes, timeout)
             with trio.move_on_at(save_deadline):
                 await self._until(self._is_saved)
             if not self._is_saved():
                 return False
 
-    async def _hand_off(self) -> NoReturn:
+    async def _hand_off(self, timeout: _Timeout) -> NoReturn:
         job = self.job
         if not self._cluster.owns_all(job.slots):
             raise _JobError("this node does not own the slots any more")
         if self._cluster.has_open_slots(job.slots):
             raise _JobError("the slots are being moved with CLUSTER SETSLOT")
+        self._check_timeout(timeout)  # After a long stall, the voters may have dropped their offers.
         job.transition(JobState.HANDOFF, self._clock.real_unix_ms)
         # The bus may report the claim before the answer arrives. The purge's DELs must not reach the target.
         self._context.journal.unsubscribe(self._tail)
         while True:
             if self._epoch > self._cluster.config_epoch:  # The target may not have heard of a new one yet.
-                await self._call(b"FINISH", job.name.encode(), b"%d" % self._epoch)
-            await self._until(self._reserve_epoch)  # The epoch was stale, because any other reply ends this task.
+                await self._call(b"FINISH", job.name.encode(), b"%d" % self._epoch, timeout=timeout)
+            await self._until(self._reserve_epoch, timeout)  # The epoch was stale: any other reply ends this task.
 
     async def _take_back(self, reason: str) -> None:
         """Override a claim that the target may have made, unless it becomes known first."""
@@ -316,9 +347,9 @@ class OutgoingMigration:
 
     # Requests and replies
 
-    async def _call(self, *args: bytes) -> None:
+    async def _call(self, *args: bytes, timeout: _Timeout | None = None) -> None:
         self._send_command(b"CLUSTER", b"SYNCSLOTS", *args)
-        await self._until(lambda: not self._unanswered_bytes)
+        await self._until(lambda: not self._unanswered_bytes, timeout)
 
     def _send_command(self, *args: bytes) -> None:
         self._send(Pipeline(bytearray(encode_command(args)), commands=1))
@@ -368,9 +399,10 @@ class OutgoingMigration:
         blocking, now_ms, state = self._blocking, self._clock.monotonic_ms, self.job.state
         if state not in (JobState.SNAPSHOT, JobState.STREAMING) or blocking.pauses.active:
             return
-        excess_bytes = self._behind_bytes - HANDOFF_BACKLOG_BYTES if state is JobState.STREAMING else 0
+        excess_bytes = self._excess_bytes if state is JobState.STREAMING else 0
         fill = self._tail.size_bytes / TAIL_MAX_BYTES
-        if pause_ms := self._throttle.next_pause_ms(now_ms, self._tail.written_bytes, excess_bytes, fill):
+        written_bytes = self._tail.written_bytes
+        if pause_ms := self._throttle.next_pause_ms(now_ms, written_bytes, excess_bytes, fill, slowdown=self._slowdown):
             blocking.pause(PausePurpose.MIGRATION_THROTTLE, now_ms + pause_ms, writes_only=True)
 
     def _on_tail_data(self) -> None:
@@ -404,12 +436,12 @@ class OutgoingMigration:
         self._send_command(b"CLUSTER", b"SYNCSLOTS", b"SAVE", self.job.name.encode(), save.token)
 
     async def _wait_for_save(self, save: _SaveRequest) -> None:
-        with _fail_after(CHECKPOINT_TIMEOUT_MS, "the target did not save the keys in time"):
-            while not save.is_done:
-                with trio.move_on_after(SAVE_REPEAT_MS / 1000):
-                    await self._until(self._is_saved)
-                if not (save.is_done or self._unanswered_bytes):
-                    self._send_save(save)
+        timeout = self._start_timeout(CHECKPOINT_TIMEOUT_MS, lambda: "the target did not save the keys in time")
+        while not save.is_done:
+            with trio.move_on_after(SAVE_REPEAT_MS / 1000):
+                await self._until(self._is_saved, timeout)
+            if not (save.is_done or self._unanswered_bytes):
+                self._send_save(save)
 
     # Handoff
 

@@ -33,13 +33,14 @@ class WriteThrottle:
     def __init__(self) -> None:
         self._written_bytes = self._excess_bytes = self._pause_ms = self._period_ends_ms = 0
 
-    def next_pause_ms(self, now_ms: int, written_bytes: int, excess_bytes: int, fill: float) -> int:
+    def next_pause_ms(self, now_ms: int, written_bytes: int, excess_bytes: int, fill: float, slowdown: int = 1) -> int:
         """Return for how long to pause writes now, which is 0 unless a new period begins.
 
         Args:
             written_bytes: All that the clients have written to the moving slots.
             excess_bytes: How much the target must catch up before the handoff. 0 during the snapshot.
             fill: The used part of the tail's capacity.
+            slowdown: A factor for the period and the pause. A pause within one round trip would slow no writer.
         """
         if now_ms < self._period_ends_ms:
             return 0
@@ -48,5 +49,5 @@ class WriteThrottle:
         step_ms = PAUSE_STEP_MS if is_lagging else -PAUSE_STEP_MS
         self._pause_ms = min(max(self._pause_ms + step_ms, 0), PAUSE_MAX_MS)
         self._written_bytes, self._excess_bytes = written_bytes, excess_bytes
-        self._period_ends_ms = now_ms + THROTTLE_PERIOD_MS
-        return max(self._pause_ms, int(PAUSE_MAX_MS * min(1, (fill - FILL_LOW) / (FILL_HIGH - FILL_LOW))))
+        self._period_ends_ms = now_ms + slowdown * THROTTLE_PERIOD_MS
+        return slowdown * max(self._pause_ms, int(PAUSE_MAX_MS * min(1, (fill - FILL_LOW) / (FILL_HIGH - FILL_LOW))))

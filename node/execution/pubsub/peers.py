@@ -100,7 +100,7 @@ class Feed(Link):
         """Send a heartbeat and time out a silent connection."""
         self.send_request()
         if self._unacked_versions:
-            self.connection.expire(SILENCE_TIMEOUT_MS)
+            self.connection.expire(int(self._peers.core.clock.stretch_ms(SILENCE_TIMEOUT_MS)))
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         log.debug("Lost the pub/sub link to node %s: %s %s", self.node_id, why.value, detail)

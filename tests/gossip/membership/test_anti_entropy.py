@@ -121,7 +121,7 @@ def test_datagram_from_a_non_member_is_dropped() -> None:
     bench.receive(9, Kind.PING, 1, b"")
     assert not bench.sent(Kind.PONG)
     assert not bench.core.stats.dropped, "it may be a newcomer, and is asked for a proof"
-    bench.now_ms += CHALLENGE_TTL_MS
+    bench.now_ms += bench.core.clock.stretch_fully_ms(CHALLENGE_TTL_MS)
     bench.receive(9, Kind.PING, 1, b"")
     assert bench.core.stats.dropped["unknown_sender"] == 1
     with pytest.raises(Dropped, match="unknown_sender"):

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.membership.join import MEET_TIMEOUT_MS
-from pyredis_cluster.gossip.model.config import ClusterConfig
+from pyredis_cluster.gossip.model.config import MEET_TIMEOUT_MIN_MS, ClusterConfig
 from pyredis_cluster.gossip.model.effects import Log
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.messages import Kind
@@ -75,7 +74,7 @@ def test_empty_node_answers_one_cluster_at_a_time(ending: str) -> None:
         with pytest.raises(Dropped):
             invitee.receive(3, Kind.MEET, *rival)
     if ending == "timeout":
-        invitee.pass_time(MEET_TIMEOUT_MS)
+        invitee.pass_time(MEET_TIMEOUT_MIN_MS)
     else:
         admin.reset(invitee.core, hard=False, has_keys=False, now_ms=invitee.now_ms)
     invitee.receive(3, Kind.MEET, *rival)
@@ -95,6 +94,6 @@ def test_both_nodes_log_a_rejected_meet_once() -> None:
             invitee.receive(1, Kind.MEET, *body)
     (rejection,) = of_type(invitee.effects(), Log)
     assert "Rejected MEET" in rejection.text
-    inviter.core.tick(inviter.now_ms + MEET_TIMEOUT_MS)
+    inviter.core.tick(inviter.now_ms + MEET_TIMEOUT_MIN_MS)
     (timeout,) = of_type(inviter.effects(), Log)
     assert "MEET to 10.0.0.2:17000 timed out" in timeout.text

@@ -178,7 +178,7 @@ def test_job_times_out_without_an_epoch(world: World) -> None:
     proxy = Proxy(world)
     with world.partition(world.nodes[:1]):
         assert_no_handoff(world, proxy)
-        world.scheduler.sleep(CRON_S)
+        wait_for(world, lambda: proxy.job.state.is_final)
     assert "no majority" in proxy.job.message
 
 
