@@ -83,8 +83,8 @@ def read_manifest(directory: Location) -> Manifest:
             for shard in fields["shards"]
         )
         unsharded = tuple(fields[_UNSHARDED_FIELD])
-        catalog = ShardFile(**{**fields["catalog"], "slots": ()}) if fields.get("catalog") else None
-        sequence, catalog_error = int(fields.get("sequence", 0)), fields.get("catalog_error", "")
+        catalog = ShardFile(**{**fields["catalog"], "slots": ()}) if fields["catalog"] else None
+        sequence, catalog_error = int(fields["sequence"]), fields["catalog_error"]
         return Manifest(float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error)
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None

@@ -204,7 +204,7 @@ class LaunchedCluster:
                 standalone=description["standalone"],
                 tls=description["tls"],
                 id=description["id"],
-                changed_password=description.get("changed_password"),
+                changed_password=description["changed_password"],
             )
         except FileNotFoundError:
             command_line = format_command("create", *directory_arguments(directory))

@@ -31,7 +31,7 @@ class UnshardedDatabases:
     """Holds the set of unsharded databases. `databases` is a bitmap of their numbers.
 
     Epoch 0 means that nothing has been agreed yet. The value then comes from the configuration or from a slot owner.
-    A fixed value has epoch 1, or a later one if an owner with keys has defended it, or version 0.2.0 has changed it.
+    A fixed value has epoch 1, or 2 if an owner with keys has defended it.
     """
 
     def __init__(

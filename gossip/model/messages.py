@@ -56,7 +56,7 @@ class Kind(IntEnum):
     CHALLENGE = 14
     PROOF = 15
     EPOCH_REQUEST = 16
-    MF_REQUEST = 19  # 17 and 18 were used by version 0.2.0.
+    MF_REQUEST = 19
     BUSY = 20
     PREPARE = 21
     PROMISE = 22

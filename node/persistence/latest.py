@@ -66,7 +66,7 @@ def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
         return Latest.EITHER
     aux = _read_aux(rdb_path)
     taken_s = int(aux[b"ctime"][:19]) if aux.get(b"ctime", b"").isdigit() else 0
-    if not (mark := _POSITION.fullmatch(aux.get(_POSITION_AUX, b""))):  # Redis and version 0.2.0 record only times.
+    if not (mark := _POSITION.fullmatch(aux.get(_POSITION_AUX, b""))):  # Redis records only times.
         if aof_written_s > rdb_written_s:
             return Latest.AOF
         return Latest.RDB if taken_s > aof_written_s else Latest.EITHER

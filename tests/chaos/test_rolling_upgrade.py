@@ -1,4 +1,4 @@
-"""Upgrades: a rolling restart under load, to the next release and back, and a start from the files of version 0.2.0."""
+"""Upgrades: a rolling restart under load, to the next release and back, and a start from the files of version 0.3.0."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 from pyredis_cluster.admin.connections import Access
-from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.arena import Arena, list_shards
 from pyredis_cluster.chaos.checks import check_history
@@ -34,12 +33,31 @@ pytestmark = pytest.mark.system
 
 RATE_PER_S = 100
 LOG_LINES = 30
+LAY_OUT = """
+import pathlib, sys
+from pyredis_cluster.admin.plan import plan_layout
+from pyredis_cluster.local.launcher import LaunchedCluster
+cluster = LaunchedCluster.load(pathlib.Path(sys.argv[1]))
+cluster.lay_out(plan_layout(cluster.addresses, int(sys.argv[2])))
+cluster.save()
+"""
+"""Lets the build that is about to start write the first nodes.conf and cluster.json."""
+EARLIER_WRITES = (
+    "FT.CREATE books SCHEMA n NUMERIC",
+    "HSET book n 1",
+    "JSON.SET document $ [1]",
+    "BF.ADD filter a",
+    "TS.CREATE {t}raw",
+    "TS.CREATE {t}sums",
+    "TS.CREATERULE {t}raw {t}sums AGGREGATION sum 10",
+    "TS.MADD {t}raw 1 5 {t}raw 11 6",
+)
 HINTS, GREETINGS = "cluster_stats_messages_hint_sent", "cluster_stats_messages_greeting_sent"
 
 
 @pytest.fixture(scope="module")
 def earlier_build(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
-    """Return the command that starts a pure Python node of version 0.2.0."""
+    """Return the command that starts a pure Python node of version 0.3.0."""
     sources = subprocess.check_output(["git", "archive", require("earlier-build"), "cluster", *PARTS], cwd=ROOT)
     home = tmp_path_factory.mktemp("earlier_build")
     with tarfile.open(fileobj=BytesIO(sources)) as archive:
@@ -57,14 +75,18 @@ def command_for(home: Path) -> NodeCommand:
 
 @contextmanager
 def started(
-    directory: Path, command: NodeCommand, shards: int, replicas: int, durability: str = "async"
+    directory: Path, command: NodeCommand, shards: int, replicas: int, **directives: str
 ) -> Iterator[LaunchedCluster]:
     """Yield a running cluster, and destroy it afterwards."""
     ports = [free_port() for _ in range(shards * (1 + replicas))]
-    settings = [("appendonly", "yes"), ("enable-debug-command", "local"), ("cluster-durability", durability)]
+    directives = {"appendonly": "yes", "enable_debug_command": "local"} | directives
+    settings = [(name.replace("_", "-"), value) for name, value in directives.items()]
     local = prepare(directory, ports, "127.0.0.1", settings, command, first_gateway_port=free_port())
     try:
-        local.lay_out(plan_layout(local.addresses, replicas))
+        local.save()
+        python = command.argv[:-2] or [sys.executable]  # Without "-m" and the module.
+        subprocess.run([*python, "-c", LAY_OUT, directory, str(replicas)], check=True)
+        local = LaunchedCluster.load(directory, command)
         local.start(local.nodes, Access())
         local.wait_until_ready(Access())
         yield local
@@ -149,7 +171,7 @@ def roll_out(cluster: LaunchedCluster, command: NodeCommand, version: int) -> No
 
 def test_upgrade_to_the_next_protocol_and_rollback_lose_no_write(tmp_path: Path) -> None:
     write_next_release(tmp_path / "next" / "pyredis_cluster")
-    with started(tmp_path / "cluster", NodeCommand(), 2, 1, "sync") as cluster:
+    with started(tmp_path / "cluster", NodeCommand(), 2, 1, cluster_durability="sync") as cluster:
         nodes, arena = RunningNodes(cluster), Arena(cluster, Access())
         nodes.call(nodes.port, "FT.CREATE", "books", "PREFIX", 1, "book:", "SCHEMA", "n", "NUMERIC")
         with read_topology(cluster.addresses, Access()) as topology:
@@ -190,21 +212,37 @@ def test_cluster_starts_from_the_files_of_an_earlier_build(
 
 
 @pytest.mark.requires("earlier-build")
-def test_upgrade_keeps_the_indexes_and_the_unsharded_databases(earlier_build: NodeCommand, tmp_path: Path) -> None:
-    with started(tmp_path / "cluster", earlier_build, 1, 2) as cluster:
+@pytest.mark.parametrize(("durability", "appendonly"), [("async", "yes"), ("sync", "no")])
+def test_upgrade_keeps_the_data_and_the_catalog_although_a_node_has_missed_changes(
+    earlier_build: NodeCommand, tmp_path: Path, durability: str, appendonly: str
+) -> None:
+    directives = {"cluster_durability": durability, "appendonly": appendonly, "cluster_unsharded_databases": "2-3"}
+    with started(tmp_path / "cluster", earlier_build, 1, 2, **directives) as cluster:
         nodes = RunningNodes(cluster)
-        nodes.call(nodes.ports[0], "CONFIG", "SET", "cluster-unsharded-databases", "2-3")
-        nodes.call(nodes.ports[0], "SET", "k", "v")
-        nodes.call(nodes.ports[0], "FT.CREATE", "books", "SCHEMA", "n", "NUMERIC")
-        cluster.stop(cluster.nodes)
+        *informed, absent = cluster.nodes
+        for line in EARLIER_WRITES:
+            nodes.call(nodes.port, *line.split())
+        nodes.call(nodes.port, "CATALOG", "SET", "users", "user revoked on >old ~* +@all")
+        cluster.stop([absent])
+        nodes.call(nodes.port, "FT.CREATE", "films", "SCHEMA", "n", "NUMERIC")
+        nodes.call(nodes.port, "CATALOG", "SET", "slowlog-max-len", 77)
+        nodes.call(nodes.port, "CATALOG", "SET", "users", "user app on >new ~* +@all")
+        digest = nodes.call(nodes.port, "DEBUG", "DIGEST")
+        cluster.stop(informed)
         cluster.command = NodeCommand()
-        cluster.start(cluster.nodes, Access())
-        [primary] = (each.address.port for each in cluster.wait_until_ready(Access()) if each.myself.slot_count)
-        nodes.call(primary, "FT.CREATE", "films", "SCHEMA", "n", "NUMERIC")
-        assert nodes.call(primary, "FT._LIST") == [b"books", b"films"]
-        for port in nodes.ports:
-            assert nodes.call(port, "CONFIG", "GET", "cluster-unsharded-databases")[1] == b"2-3"
-            assert nodes.call(port, "DBSIZE") == 1
+        for _ in range(2):  # The second start reads what the first has converted.
+            cluster.start([absent, *informed], Access())
+            [primary] = (each.address.port for each in cluster.wait_until_ready(Access()) if each.myself.slot_count)
+            nodes.call(primary, "CATALOG", "SET", "acllog-max-len", 5)
+            assert nodes.call(primary, "FT._LIST") == [b"books", b"films"]
+            assert nodes.call(primary, "FT.SEARCH", "books", "@n:[1 1]", "NOCONTENT") == [1, b"book"]
+            for port in nodes.ports:
+                assert sorted(nodes.call(port, "ACL", "USERS")) == [b"app", b"default"]
+                assert nodes.call(port, "AUTH", "app", "new") == b"OK"
+                assert nodes.call(port, "CONFIG", "GET", "slowlog-max-len")[1] == b"77"
+                assert nodes.call(port, "CONFIG", "GET", "cluster-unsharded-databases")[1] == b"2-3"
+                assert nodes.call(port, "DEBUG", "DIGEST") == digest
+            cluster.stop(cluster.nodes)
 
 
 def test_rolling_restart_rejects_a_primary_without_a_replica(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ IS_CI = bool(os.environ.get("CI"))
 VENV_PATH = sysconfig.get_path("scripts")
 FULL_PATH = os.pathsep.join([VENV_PATH, *os.get_exec_path()])
 
-EARLIER_BUILD_COMMIT = "d3de416c4e3eb56684199f87d4259b31954b8ada"
+EARLIER_BUILD_COMMIT = "6db5df26b7ab0f0d278296a20923cba1b71e5f8f"
 """The oldest build whose files must load. A commit rather than a tag, because a clone may have no tags."""
 
 

@@ -14,7 +14,7 @@ from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
-from pyredis_cluster.backup.create import take_backup
+from pyredis_cluster.backup.create import Manifest, take_backup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.cli.commands.backup import delete_old
 from pyredis_cluster.client.sync.client import ClusterClient
@@ -137,9 +137,7 @@ def test_newest_backups_are_kept_and_the_latest_is_restored(tmp_path: Path) -> N
     names = [f"2026-12-{day:02}T000000Z" for day in range(1, 6)]
     for name in [*names, "other"]:
         (tmp_path / name).mkdir()
-        (tmp_path / name / "manifest.json").write_text(
-            '{"format": 1, "whole_databases": [], "created_at": 0, "shards": []}'
-        )
+        (tmp_path / name / "manifest.json").write_text(Manifest(0, ()).render())
     delete_old(tmp_path, 2)
     assert sorted(path.name for path in tmp_path.iterdir()) == [*names[-2:], "other"]
     (tmp_path / "other" / "manifest.json").unlink()

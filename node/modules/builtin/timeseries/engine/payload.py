@@ -45,12 +45,8 @@ def deserialize_links(data: bytes) -> tuple[bytes | None, dict[bytes, Rule]]:
 
 
 def _load_rule(fields: Any) -> Rule:
-    if is_old := type(fields) is list and len(fields) == len(Rule._fields) - 1:
-        fields = [*fields, 0]
     rule = Rule(*_check_fields(fields, str, int, int, int, int, int))
     _check(rule.aggregator in AGGREGATORS and rule.bucket_ms > 0, "rule")
-    if is_old and (start_ms := rule.bucket_start(rule.open_ms)) < rule.open_ms:
-        rule = rule._replace(open_ms=start_ms, first_ms=rule.open_ms)  # Without `first_ms`, `open_ms` had its role.
     return rule._replace(writable_from_ms=max(rule.writable_from_ms, rule.first_ms))
 
 

@@ -8,9 +8,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
-from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.storage.codecs import rdb
 from pyredis_cluster.node.storage.types.module import encode_type_id
 from pyredis_cluster.node.storage.types.payload import seal
@@ -113,12 +111,6 @@ def test_rule_covers_only_later_samples(node: Node) -> None:
     ]
 
 
-def test_rule_of_an_earlier_data_file_covers_only_later_samples(node: Node) -> None:
-    links = msgpack.packb((None, {b"sums": ("sum", 1000, 0, 1, 0)}))
-    assert node.ask("TS._LINK", "raw", "sums", links) == b"OK"
-    assert run(node, "TS.MADD raw 1 5 raw 1000 1 | TS.GET sums") == [0, 5]
-
-
 def test_new_rule_keeps_a_twa_whose_samples_have_expired(node: Node) -> None:
     rule = "TS.CREATERULE a b AGGREGATION twa 10"
     run(node, f"TS.CREATE a RETENTION 25 | TS.CREATE b | {rule} | TS.MADD a 1 100 a 5 0 a 9 50 a 11 7 a 19 7 a 50 7")
@@ -136,16 +128,6 @@ def test_appended_nan_rewrites_no_twa(node: Node) -> None:
 def test_deletion_leaves_the_buckets_around_the_deleted_samples(node: Node) -> None:
     run(node, "TS.CREATE a | TS.CREATE b | TS.MADD b 0 5 b 10 6 a 1 1 | TS.CREATERULE a b AGGREGATION sum 10")
     assert run(node, "TS.MADD a 35 1 a 45 1 | TS.DEL a 5 36 | TS.RANGE b - +") == [[0, 5], [10, 6]]
-
-
-@pytest.mark.system
-def test_earlier_aof_keeps_an_append_below_a_past_retention_limit(processes: Processes, tmp_path: Path) -> None:
-    lines = """TS.CREATE a RETENTION 5 | TS.CREATE b | TS.CREATERULE a b AGGREGATION sum 10
-        | TS._APPLY a ts.add PUT 900 1 | TS._APPLY a ts.del DEL 900 900 | TS.ADD a 3 7"""
-    (tmp_path / "appendonly.aof").write_bytes(
-        b"".join(encode_command(each.encode().split()) for each in lines.split("|"))
-    )
-    assert processes.node(appendonly="yes", dir=str(tmp_path)).call("TS.GET", "a")[0] == 3
 
 
 def test_open_bucket_outlives_the_retention(node: Node) -> None:
