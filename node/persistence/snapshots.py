@@ -115,6 +115,8 @@ class Persistence:
         """Whether a full sync has replaced the dataset since the RDB file was written."""
         self._saved_slots = ALL_SLOTS if self.has_file else 0
         """In a cluster, the slots that may have keys in the RDB file, or in the one that a child is writing."""
+        self._had_save_points = False
+        """Whether a FLUSHALL that is not saved yet ran with save points. Its transaction may remove them."""
         self._child_keys = 0
         self._child_started_ms = 0
         self._last_try_ms = 0
@@ -409,7 +411,10 @@ class Persistence:
         """
         self.kill_child()
         # A snapshot from the middle of an AOF's replay would count as later than all of that AOF.
-        if not (self.context.state.is_loading or self.context.admission.has(Admission.FLUSH)):
+        if self.context.state.is_loading:
+            return
+        self._had_save_points |= bool(self._config.save)
+        if not self.context.admission.has(Admission.FLUSH):
             self.context.admission.add(Admission.FLUSH, CHECK_ANY, lambda *_: self.finish_flush())
             self.reactor.commit_barrier.append(self.finish_flush)
 
@@ -418,8 +423,9 @@ class Persistence:
         if self.context.admission.has(Admission.FLUSH) and self.context.journal.held is None:
             self.context.admission.remove(Admission.FLUSH)
             self.reactor.commit_barrier.remove(self.finish_flush)
+            must_save, self._had_save_points = self._had_save_points or self._config.save, False
             # SHUTDOWN NOSAVE aborts a script halfway.
-            if (self._config.save or self.hooks.append_only.is_leftover()) and not self.context.state.is_stopping:
+            if (must_save or self.hooks.append_only.is_leftover()) and not self.context.state.is_stopping:
                 self.save()
 
     def has_saved_everything(self) -> bool:

@@ -286,6 +286,13 @@ def test_reload_saves_flushes_and_loads(node: Any) -> None:
     assert node.ask("DBSIZE") == 2
 
 
+def test_flushall_is_saved_although_its_transaction_removes_the_save_points(node: Any) -> None:
+    for line in ("SET a 1", "SAVE", "MULTI", "FLUSHALL", "CONFIG SET save ", "EXEC", "PING"):
+        node.ask(*line.split(" "))
+    reloaded(node)
+    assert node.ask("DBSIZE") == 0
+
+
 def test_flushall_kills_the_child_and_empties_the_file(node: Any) -> None:
     node.ask("SET", "a", "1")
     node.ask("SAVE")
