@@ -73,13 +73,12 @@ class AdmissionChecks:
 
     def add(self, step: Admission, bits: int, check: AdmissionCheck) -> None:
         """Call `check` before each command whose `check_mask` has one of `bits`, until the check is removed."""
-        self._checks[step] = (bits, check)
-        self._update_mask()
+        self._replace(self._checks | {step: (bits, check)})
 
     def remove(self, step: Admission) -> None:
         """Remove a check, if it exists."""
-        if self._checks.pop(step, None) is not None:
-            self._update_mask()
+        if step in self._checks:
+            self._replace({each: entry for each, entry in self._checks.items() if each is not step})
 
     def has(self, step: Admission) -> bool:
         return step in self._checks
@@ -89,7 +88,7 @@ class AdmissionChecks:
         wanted = [(command, args)]
         if command.name == "exec" and client.transaction is not None and not client.transaction.aborted:
             wanted += client.queued_commands()
-        for step, (bits, check) in [*self._checks.items()]:  # A check may remove itself.
+        for step, (bits, check) in self._checks.items():
             if command.name in _TRANSACTION_CONTROL and step is not Admission.INJECTED_ERROR:
                 continue
             for each, each_args in wanted:
@@ -97,8 +96,8 @@ class AdmissionChecks:
                     return error
         return None
 
-    def _update_mask(self) -> None:
-        self._checks = dict(sorted(self._checks.items()))
+    def _replace(self, checks: dict[Admission, tuple[int, AdmissionCheck]]) -> None:
+        self._checks = dict(sorted(checks.items()))  # Never changed in place, because a check may remove itself.
         self.mask = 0
         for bits, _ in self._checks.values():
             self.mask |= bits

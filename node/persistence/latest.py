@@ -47,59 +47,67 @@ def position_aux(files: AofFiles, unwritten_bytes: int | None) -> dict[bytes, by
     return {_POSITION_AUX: b"%d %d %d %b %b" % (*position, state, bytes(files.manifest_path)), ID_AUX: files.id}
 
 
-def are_related(files: AofFiles, rdb_path: PurePath) -> bool:
-    """Return False if either file shows that the other is of another node that shares the directory."""
-    if _read_aux(files.path(files.manifest.files[0])).get(RDB_NAME_AUX, bytes(rdb_path)) != bytes(rdb_path):
+class DataFiles:
+    """A node's AOF, whose manifest has been read, and its RDB file. Either may be missing."""
+
+    def __init__(self, files: AofFiles, rdb_path: PurePath) -> None:
+        self._files, self._rdb_path = files, rdb_path
+        self._rdb_aux = _read_aux(rdb_path)
+        self._base_aux = _read_aux(files.path(files.manifest.files[0])) if files.manifest.files else {}
+
+    def are_related(self) -> bool:
+        """Return False if either file shows that the other is of another node that shares the directory."""
+        files, rdb_path = self._files, self._rdb_path
+        if self._base_aux.get(RDB_NAME_AUX, bytes(rdb_path)) != bytes(rdb_path):
+            return False
+        mark = self._rdb_aux.get(_POSITION_AUX)
+        return mark is None or mark.split(b" ", 4)[-1] == bytes(files.manifest_path)
+
+    def find_latest(self) -> Latest:
+        """Compare an existing AOF with a related RDB file, which may be missing."""
+        files, rdb_path = self._files, self._rdb_path
+        try:
+            aof_written_s = max(HOST.stat(files.path(entry)).st_mtime for entry in files.manifest.files)
+            if not HOST.is_file(rdb_path):
+                return Latest.AOF
+            rdb_written_s = HOST.stat(rdb_path).st_mtime
+        except FileNotFoundError:
+            return Latest.EITHER
+        aux = self._rdb_aux
+        taken_s = int(aux[b"ctime"][:19]) if aux.get(b"ctime", b"").isdigit() else 0
+        if not (mark := _POSITION.fullmatch(aux.get(_POSITION_AUX, b""))):  # Redis records only times.
+            if aof_written_s > rdb_written_s:
+                return Latest.AOF
+            return Latest.RDB if taken_s > aof_written_s else Latest.EITHER
+        if aux.get(ID_AUX, files.id) != files.id:
+            return Latest.EITHER  # The position is one in another AOF.
+        recorded, current = tuple(map(int, mark.group(1, 2, 3))), _position(files)
+        if recorded < current:
+            return Latest.AOF
+        if recorded == current:
+            return Latest.RDB if mark[4] == _checksum(files) else Latest.EITHER
+        # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
+        return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
+
+    def read_id(self) -> bytes:
+        """Return the ID of the node's AOF, or else the ID that the RDB file expects it to get, or else b""."""
+        files, aux = self._files, self._rdb_aux
+        if not files.manifest.files:  # If the snapshot had an AOF, a new one must not pass for that.
+            return aux.get(ID_AUX, b"") if aux.get(_POSITION_AUX, b"").startswith(b"0 0 0 ") else b""
+        path = files.path(files.manifest.files[0])
+        with suppress(FileNotFoundError), HOST.open_reader(path) as file:
+            if annotation := _ID_ANNOTATION.match(file.read(_TAIL_BYTES)):
+                return annotation[1]
+        return (aux | self._base_aux).get(ID_AUX, b"")
+
+    def may_hide_later_data(self) -> bool:
+        """Return whether the RDB file was written last and is damaged, so that its record of the AOF may be wrong."""
+        files, rdb_path = self._files, self._rdb_path
+        with suppress(FileNotFoundError, IsADirectoryError):
+            aof_written_s = max(HOST.stat(files.path(entry)).st_mtime for entry in files.manifest.files)
+            is_equal = self._rdb_aux.get(_POSITION_AUX) == position_aux(files, 0)[_POSITION_AUX]
+            return HOST.stat(rdb_path).st_mtime > aof_written_s and not is_equal and verify_checksum(rdb_path) is False
         return False
-    mark = _read_aux(rdb_path).get(_POSITION_AUX)
-    return mark is None or mark.split(b" ", 4)[-1] == bytes(files.manifest_path)
-
-
-def find_latest(files: AofFiles, rdb_path: PurePath) -> Latest:
-    """Compare an existing AOF with a related RDB file, which may be missing."""
-    try:
-        aof_written_s = max(HOST.stat(files.path(entry)).st_mtime for entry in files.manifest.files)
-        if not HOST.is_file(rdb_path):
-            return Latest.AOF
-        rdb_written_s = HOST.stat(rdb_path).st_mtime
-    except FileNotFoundError:
-        return Latest.EITHER
-    aux = _read_aux(rdb_path)
-    taken_s = int(aux[b"ctime"][:19]) if aux.get(b"ctime", b"").isdigit() else 0
-    if not (mark := _POSITION.fullmatch(aux.get(_POSITION_AUX, b""))):  # Redis records only times.
-        if aof_written_s > rdb_written_s:
-            return Latest.AOF
-        return Latest.RDB if taken_s > aof_written_s else Latest.EITHER
-    if aux.get(ID_AUX, files.id) != files.id:
-        return Latest.EITHER  # The position is one in another AOF.
-    recorded, current = tuple(map(int, mark.group(1, 2, 3))), _position(files)
-    if recorded < current:
-        return Latest.AOF
-    if recorded == current:
-        return Latest.RDB if mark[4] == _checksum(files) else Latest.EITHER
-    # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
-    return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
-
-
-def read_id(files: AofFiles, rdb_path: PurePath) -> bytes:
-    """Return the ID of the node's AOF, or else the ID that the RDB file expects it to get, or else b""."""
-    aux = _read_aux(rdb_path)
-    if not files.manifest.files:  # If the snapshot had an AOF, a new one must not pass for that.
-        return aux.get(ID_AUX, b"") if aux.get(_POSITION_AUX, b"").startswith(b"0 0 0 ") else b""
-    path = files.path(files.manifest.files[0])
-    with suppress(FileNotFoundError), HOST.open_reader(path) as file:
-        if annotation := _ID_ANNOTATION.match(file.read(_TAIL_BYTES)):
-            return annotation[1]
-    return (aux | _read_aux(path)).get(ID_AUX, b"")
-
-
-def may_hide_later_data(files: AofFiles, rdb_path: PurePath) -> bool:
-    """Return whether the RDB file was written last and is damaged, so that what it says about the AOF may be wrong."""
-    with suppress(FileNotFoundError, IsADirectoryError):
-        aof_written_s = max(HOST.stat(files.path(entry)).st_mtime for entry in files.manifest.files)
-        is_equal = _read_aux(rdb_path).get(_POSITION_AUX) == position_aux(files, 0)[_POSITION_AUX]
-        return HOST.stat(rdb_path).st_mtime > aof_written_s and not is_equal and verify_checksum(rdb_path) is False
-    return False
 
 
 def _position(files: AofFiles, unwritten_bytes: int = 0) -> tuple[int, int, int]:

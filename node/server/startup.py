@@ -19,7 +19,7 @@ from ..host.system import HOST
 from ..networking.reactor import Reactor
 from ..persistence.aof.load import AofLoad
 from ..persistence.aof.manager import AppendOnlyFile
-from ..persistence.latest import Latest, are_related, find_latest, may_hide_later_data, read_id
+from ..persistence.latest import DataFiles, Latest
 from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
@@ -77,22 +77,23 @@ class Loader:
             self._set_loading(self._file_load())
 
     def _compare_files(self) -> Latest:
-        files, rdb_path = self.append_only.files, self.persistence.rdb_path
+        files = self.append_only.files
         files.read(upgrade=self._config.appendonly)
-        files.id = read_id(files, rdb_path) or files.id
+        both = DataFiles(files, self.persistence.rdb_path)
+        files.id = both.read_id() or files.id
         if not files.manifest.files:
             return Latest.RDB if self.persistence.has_file else Latest.EITHER
         files.has_own_data = self._config.appendonly
-        if self._config.appendonly and self._config.rdbchecksum and may_hide_later_data(files, rdb_path):
+        if self._config.appendonly and self._config.rdbchecksum and both.may_hide_later_data():
             return Latest.RDB  # The load reports the damage.
-        if not are_related(files, rdb_path):
+        if not both.are_related():
             return Latest.EITHER
         try:
             files.lock.acquire(files.manifest_path)
         except FileInUseError:
             return Latest.EITHER
         files.has_own_data = True
-        return find_latest(files, rdb_path)
+        return both.find_latest()
 
     def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
         """Handle a load of the other file than `appendonly` selects. Raises LoadError."""
