@@ -14,6 +14,7 @@ from pathlib import PurePath
 from typing import Final, Protocol
 
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ...config.kinds import ConfigError
 from ...execution.admission import Admission
@@ -85,6 +86,15 @@ class State(enum.Enum):
     ON = 2
 
 
+_TRANSITIONS: Final = Transitions(
+    {
+        State.OFF: {State.ON, State.FIRST_REWRITE, State.OFF},  # `close` may follow a failed `open`.
+        State.FIRST_REWRITE: {State.ON, State.OFF, State.FIRST_REWRITE},  # Each full sync starts it again.
+        State.ON: {State.OFF, State.FIRST_REWRITE},
+    }
+)
+
+
 @dataclass(eq=False)
 class AppendOnlyFile:
     """Writes the journal to the AOF. Call `open` at startup; `flush` then runs before replies are sent."""
@@ -147,7 +157,7 @@ class AppendOnlyFile:
         except OSError as error:
             raise LoadError(f"Can't open the append-only file: {error}") from None
         log.info("%s AOF incr file %s on server start", verb, last.name)
-        self.state = State.ON
+        self.state = _TRANSITIONS.move(self.state, State.ON)
         self.rewriting.measure()
 
     def _write_to(self, path: PurePath, *, is_new: bool = False) -> None:
@@ -215,7 +225,7 @@ class AppendOnlyFile:
     def on_rewrite_finished(self) -> None:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
-            self.state = State.ON
+            self.state = _TRANSITIONS.move(self.state, State.ON)
             self.context.admission.remove(Admission.AOF_REBUILD)
             self.blocking.check_conditions()
 
@@ -358,7 +368,7 @@ class AppendOnlyFile:
     def _on_appendonly_change(self) -> None:
         """Apply CONFIG SET appendonly."""
         if self._config.appendonly and self.state is State.OFF:
-            self.state = State.FIRST_REWRITE
+            self.state = _TRANSITIONS.move(self.state, State.FIRST_REWRITE)
             if not self.rewriting.begin_or_schedule():
                 self.stop()
                 raise ConfigError("Unable to turn on AOF. Check server logs.")
@@ -381,7 +391,7 @@ class AppendOnlyFile:
         self.sync()
         self.rewriting.abandon()
         self.discard()
-        self.state = State.OFF
+        self.state = _TRANSITIONS.move(self.state, State.OFF)
         self.context.admission.remove(Admission.AOF_REBUILD)
 
     def discard(self) -> None:
@@ -400,7 +410,7 @@ class AppendOnlyFile:
         if self._config.appendonly:
             self.rewriting.abandon()
             self.discard()
-            self.state = State.FIRST_REWRITE
+            self.state = _TRANSITIONS.move(self.state, State.FIRST_REWRITE)
             self.context.admission.add(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
 
