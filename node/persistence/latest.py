@@ -24,7 +24,7 @@ from .rdb.reader import HEADER_BYTES
 RDB_NAME_AUX: Final = b"pyredis-rdb-name"
 _POSITION_AUX: Final = b"pyredis-aof-position"
 _POSITION: Final = re.compile(rb"(\d{1,19}) (\d{1,19}) (\d{1,19}) (on|\d+) (.*)", re.DOTALL)
-_ID_ANNOTATION: Final = re.compile(rb"(?:#.*\n)*?%b(\w+)\r" % ID_MARK)
+_ID_ANNOTATION: Final = re.compile(rb"(?:#.*\n)*?%b(\w+)\s" % ID_MARK)
 _HEAD_BYTES: Final = 4 << 20
 _TAIL_BYTES: Final = 4096
 

@@ -20,6 +20,7 @@ log = logging.getLogger("pyredis")
 
 ID_MARK: Final = b"#AOF-ID:"
 ID_AUX: Final = b"pyredis-aof-id"
+PART_AUX: Final = b"pyredis-aof-part"
 PART_SUFFIX: Final = r"\.(\d+\.base\.(rdb|aof)|\d+\.incr\.aof|inventory|synced|manifest)"
 """The pattern for what follows `appendfilename` in the names of an AOF's files."""
 
@@ -41,9 +42,9 @@ class AofFiles:
         """Choose the ID that each file records, so that another node's file stands out. A load adopts the files' ID."""
         self.id = HOST.random_hex(8).encode()
 
-    def encode_id(self) -> bytes:
-        """Return the annotation with which a file of commands starts."""
-        return b"%b%b\r\n" % (ID_MARK, self.id) if self._config.aof_checksum else b""
+    def encode_id(self, part: bytes) -> bytes:
+        """Return the annotation with which a file of commands starts. `part` is from its name, as in `2.incr`."""
+        return b"%b%b %b\r\n" % (ID_MARK, self.id, part) if self._config.aof_checksum else b""
 
     @property
     def directory(self) -> PurePath:

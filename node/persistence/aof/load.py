@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import PurePath
@@ -25,7 +26,7 @@ from ...storage.codecs.rdb import MAGIC, MAGIC_VALKEY
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from . import inventory
 from .blocks import BlockReader, is_damaged_header
-from .directory import ID_AUX, ID_MARK, AofFiles
+from .directory import ID_AUX, ID_MARK, PART_AUX, AofFiles
 from .manifest import BASE, FileEntry
 from .writer import HISTORY_MARK
 
@@ -93,7 +94,7 @@ class AofLoad:
                     file.seek(0)
                     load = self._create_snapshot_load(path)
                     yield from self._read_snapshot(load, file, entry.name)
-                    adopt_id(load.aux.get(ID_AUX, b""))
+                    adopt_id(b" ".join(load.aux.get(field, b"") for field in (ID_AUX, PART_AUX)))
                     rest = load.reader.leftover
                 else:
                     file.seek(0)
@@ -150,8 +151,12 @@ class AofLoad:
             for index in range(0, len(data), READ_BYTES):
                 yield commands.feed(data[index : index + READ_BYTES])
 
-    def _adopt_id(self, entry: FileEntry, aof_id: bytes) -> None:
-        """Require that all files have the same ID. Those that Redis has written have none."""
+    def _adopt_id(self, entry: FileEntry, mark: bytes) -> None:
+        """Require that all files have the same ID, and their original numbers. Redis's files record neither."""
+        aof_id, _, part = mark.partition(b" ")
+        named = re.search(rf"\.({entry.number}\.(base|incr))\.\w+$", entry.name)
+        if part and named and named[1].encode() != part and self._context.config.aof_checksum:
+            raise DamageError(self._files.path(entry), 0, "it is another file of the AOF, which has been renamed")
         first = self._first_with_id
         if aof_id and first is None:
             self._first_with_id, self._files.id = entry, aof_id

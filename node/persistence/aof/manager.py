@@ -147,7 +147,8 @@ class AppendOnlyFile:
                 manifest = manifest.with_increment(files.name)
             for entry in files.manifest.increments:  # Clients are about to see what the last process never synced.
                 sync_path(files.path(entry))
-            self._write_to(files.path(last := manifest.increments[-1]))
+            last = manifest.increments[-1]
+            self._write_to(files.path(last), last.number)
             if (inventory.read_synced_size(files.manifest_path, last) or 0) != self.size:  # It may have been shortened.
                 inventory.save_synced_size(files.manifest_path, last, self.size, durable=True)
             if manifest != files.manifest:
@@ -160,9 +161,9 @@ class AppendOnlyFile:
         self.state = _TRANSITIONS.move(self.state, State.ON)
         self.rewriting.measure()
 
-    def _write_to(self, path: PurePath, *, is_new: bool = False) -> None:
+    def _write_to(self, path: PurePath, number: int, *, is_new: bool = False) -> None:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
-        header = self.files.encode_id() + self._select_header()
+        header = self.files.encode_id(b"%d.incr" % number) + self._select_header()
         writer = AofWriter(self, self._disk, path, header=header, is_new=is_new)
         if self._writer is None:
             self.reactor.commit_barrier.append(self.flush)
@@ -182,7 +183,7 @@ class AppendOnlyFile:
         """Switch to a new incremental file at the start of a rewrite. Raises OSError."""
         files = self.files
         if self.state is State.FIRST_REWRITE:
-            self._write_to(files.temporary_increment, is_new=True)
+            self._write_to(files.temporary_increment, files.manifest.increment_number + 1, is_new=True)
             log.info("Creating AOF incr file %s on background rewrite", files.temporary_increment.name)
         elif self._writer is not None:
             # Complete this file first: only the last file may be truncated after a crash.
@@ -194,7 +195,7 @@ class AppendOnlyFile:
             entry = manifest.increments[-1]
             HOST.touch(files.path(entry))
             files.put(manifest)
-            self._write_to(files.path(entry), is_new=True)
+            self._write_to(files.path(entry), entry.number, is_new=True)
             log.info("Creating AOF incr file %s on background rewrite", entry.name)
 
     @property

@@ -20,7 +20,7 @@ from ..fork import Child
 from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
 from .blocks import encode_header
-from .directory import ID_AUX
+from .directory import ID_AUX, PART_AUX
 
 if TYPE_CHECKING:
     from .manager import AppendOnlyFile
@@ -67,14 +67,15 @@ class AofRewriter:
 
     def base(self, progress: Progress | None = None) -> Iterator[bytes]:
         """Return the chunks of a base file: an RDB snapshot, or commands with `aof-use-rdb-preamble no`."""
-        journal = self._context.journal
+        journal, files = self._context.journal, self._file.files
+        part = b"%d.base" % (files.manifest.base_number + 1)
         # Only a snapshot records these. Loading goes by a file's content, not by its name.
         has_marks = journal.has_partial_transaction or journal.has_local_writes
         has_metadata = any(database.metadata.version for database in self._context.keyspace.databases)
         if self._config.aof_use_rdb_preamble or has_marks or has_metadata:
             aux = {b"aof-base": b"1", RDB_NAME_AUX: bytes(self._file.persistence.rdb_path)}
-            return self._file.persistence.snapshot(progress, more_aux=aux | {ID_AUX: self._file.files.id})
-        return self._annotate(self._commands(progress or Progress()))
+            return self._file.persistence.snapshot(progress, more_aux=aux | {ID_AUX: files.id, PART_AUX: part})
+        return self._annotate(self._commands(files.encode_id(part), progress or Progress()))
 
     def _annotate(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         timestamp = b"#TS:%d\r\n" % (self._clock.real_unix_ms // 1000) if self._config.aof_timestamp_enabled else b""
@@ -84,8 +85,8 @@ class AofRewriter:
             yield (block := encode_header([chunk], offset, 0) + chunk if self._config.aof_checksum else chunk)
             offset += len(block)
 
-    def _commands(self, progress: Progress) -> Iterator[bytes]:
-        chunk = bytearray(self._file.files.encode_id())
+    def _commands(self, header: bytes, progress: Progress) -> Iterator[bytes]:
+        chunk = bytearray(header)
         for code in self._file.persistence.functions.codes:
             chunk += encode_command([b"FUNCTION", b"LOAD", code])
         chunk += b"".join(map(encode_command, self._context.journal.state_entries()))

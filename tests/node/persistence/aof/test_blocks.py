@@ -150,3 +150,15 @@ def test_files_without_a_manifest_are_not_replayed_over_a_snapshot(start: Start)
     for path in (MANIFEST, MANIFEST.with_suffix(".inventory")):
         path.unlink()
     assert load(start()) == VALUES
+
+
+@pytest.mark.parametrize(("kind", "preamble"), [("incr", "yes"), ("base", "yes"), ("base", "no")])
+def test_older_file_in_place_of_the_current_one_is_damage(start: Start, kind: str, preamble: str) -> None:
+    node = start(aof_use_rdb_preamble=preamble, aof_disable_auto_gc="yes")
+    push_all(node)
+    rewrite(node)
+    assert load(node) == VALUES
+    MANIFEST.with_suffix(".inventory").unlink()  # It would show that the older base is smaller.
+    older, current = sorted(DIRECTORY.glob(f"*.{kind}.*"))
+    older.rename(current)
+    assert load(node) is None
