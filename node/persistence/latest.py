@@ -89,6 +89,13 @@ class DataFiles:
         # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
         return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
 
+    def count_saved_bytes(self) -> int:
+        """Return how many bytes of the AOF's present files have their writes in the RDB file too."""
+        mark, current = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b"")), _position(self._files)
+        if not mark or self._rdb_aux.get(ID_AUX) != self._files.id:
+            return 0
+        return int(mark[3]) if (int(mark[1]), int(mark[2])) == current[:2] and int(mark[3]) <= current[2] else 0
+
     def read_id(self) -> bytes:
         """Return the ID of the node's AOF, or else the ID that the RDB file expects it to get, or else b""."""
         files, aux = self._files, self._rdb_aux

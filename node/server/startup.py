@@ -17,7 +17,7 @@ from ..execution.command import CHECK_NOT_LOADING, Command
 from ..execution.context import NodeContext
 from ..host.system import HOST
 from ..networking.reactor import Reactor
-from ..persistence.aof.load import AofLoad
+from ..persistence.aof.load import AofLoad, SnapshotIsLaterError
 from ..persistence.aof.manager import AppendOnlyFile
 from ..persistence.latest import DataFiles, Latest
 from ..persistence.lock import FileInUseError
@@ -50,6 +50,7 @@ class Loader:
         self._config = self.context.config
         self.loading: FileLoad | AofLoad | None = None
         self._manifest_error: LoadError | None = None
+        self._saved_aof_bytes = 0
         self.keys_loaded = 0
         self.keys_expired = 0
 
@@ -72,7 +73,7 @@ class Loader:
         except OSError as error:
             raise LoadError(f"Can't read the data files: {error}") from None
         if latest is Latest.AOF or (latest is Latest.EITHER and self._config.appendonly):
-            self._set_loading(self._aof_load())
+            self._set_loading(self._aof_load(self._saved_aof_bytes))
         elif self.persistence.has_file:
             self._set_loading(self._file_load())
 
@@ -93,6 +94,7 @@ class Loader:
         except FileInUseError:
             return Latest.EITHER
         files.has_own_data = True
+        self._saved_aof_bytes = both.count_saved_bytes()
         return both.find_latest()
 
     def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
@@ -137,6 +139,11 @@ class Loader:
         started_ns = HOST.monotonic_ns()
         try:
             await self._run(load)
+        except SnapshotIsLaterError:
+            self._clear()
+            self._set_loading(self._file_load())
+            await self.load()
+            return
         except (OSError, RdbFormatError) as error:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
             message = "Fatal error loading the DB, check server logs."
@@ -172,8 +179,10 @@ class Loader:
             for keys in load.steps():
                 await trio.sleep(max(0, keys * self._config.key_load_delay) / 1e6)
 
-    def _aof_load(self) -> AofLoad:
-        return AofLoad(self.context, self.append_only.files, self.create_client, self.load_functions)
+    def _aof_load(self, saved_bytes: int = 0) -> AofLoad:
+        return AofLoad(
+            self.context, self.append_only.files, self.create_client, self.load_functions, saved_bytes=saved_bytes
+        )
 
     def _file_load(self, *, may_replace: bool = False) -> FileLoad:
         config = self._config

@@ -202,3 +202,21 @@ def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page:
     node.start()
     settle(world)
     assert node.call("MGET", "synced", "unsynced") == [b"1", None]
+
+
+@pytest.mark.parametrize("page", [0, 1, 5], ids=["header", "saved", "later"])
+@simulated(topology="standalone", replicas=0, persistence="no")
+def test_lost_page_costs_no_write_that_a_snapshot_has(world: World, page: int) -> None:
+    [node] = world.nodes
+    node.call("RPUSH", "list", "x" * 3 * PAGE_BYTES)
+    node.call("SAVE")
+    node.call("RPUSH", "list", "after the snapshot")
+    node.call("RPUSH", "list", "x" * 3 * PAGE_BYTES)
+    [file] = (file for name, file in node.machine.disk.root.walk() if name.endswith("incr.aof"))
+    file.lose_page(page * PAGE_BYTES, PAGE_BYTES)
+    for _ in range(2):
+        node.machine.disk.sync_all()
+        node.machine.cut_power()
+        node.start()
+        settle(world)
+        assert node.call("LLEN", "list") == (2 if page == 5 else 1)

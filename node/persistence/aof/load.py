@@ -39,8 +39,12 @@ CommandFilter = Callable[[list[list[bytes]]], list[list[bytes]]]
 """Takes the next commands and annotations in the file's order, and returns the commands to replay."""
 
 
+class SnapshotIsLaterError(LoadError):
+    """The AOF has lost writes that the RDB file has. Its size did not show that, because lost pages are zeros."""
+
+
 class AofLoad:
-    """An AOF load, driven by iterating over `steps()`."""
+    """An AOF load, driven by iterating over `steps()`. The RDB file has the writes of the first `saved_bytes`."""
 
     def __init__(
         self,
@@ -49,7 +53,10 @@ class AofLoad:
         create_client: Callable[[], Client],
         load_functions: Callable[[list[bytes]], None],
         select: CommandFilter | None = None,
+        *,
+        saved_bytes: int = 0,
     ) -> None:
+        self._saved_bytes = saved_bytes
         self._select = select
         self._create_client = create_client
         self._load_functions = load_functions
@@ -119,6 +126,8 @@ class AofLoad:
         if commands.applied < (size := self._files.synced_sizes.get(entry, 0)):
             raise DamageError(path, commands.applied, f"it had {size} bytes, according to {self._files.name}.inventory")
         if commands.applied < reader.size:
+            if is_last and self.bytes_total - (reader.size - commands.applied) < self._saved_bytes:
+                raise SnapshotIsLaterError
             self._handle_truncation(entry, commands.applied, is_last)
 
     def _find_synced_size(self, entry: FileEntry) -> int | None:
