@@ -220,3 +220,10 @@ def test_lost_page_costs_no_write_that_a_snapshot_has(world: World, page: int) -
         node.start()
         settle(world)
         assert node.call("LLEN", "list") == (2 if page == 5 else 1)
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_inventory_is_on_disk_before_a_new_file_has_writes(world: World) -> None:
+    [node] = world.nodes
+    node.call("BGREWRITEAOF")
+    assert b"2.incr.aof" in node.machine.disk.read_synced(f"{AOF_DIRECTORY}/appendonly.aof.inventory")

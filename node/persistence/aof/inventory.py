@@ -32,7 +32,7 @@ def save(manifest_path: PurePath, manifest: Manifest, *, is_synced: bool = False
         complete = manifest.files[:-1] if manifest.increments and not is_synced else manifest.files
         sizes = b" ".join(b"%d" % HOST.stat(manifest_path.with_name(entry.name)).st_size for entry in complete)
         text = b"%b\n%b" % (sizes, manifest.without_history().text())
-        write_atomically(locate(manifest_path), [_add_checksum(text)], durable=False)
+        write_atomically(locate(manifest_path), [_add_checksum(text)])
 
 
 def read(manifest_path: PurePath) -> tuple[Manifest, list[int]]:

@@ -117,7 +117,7 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
         return
     has_aof = node.data.append_only.is_on
     run.hit(node)
-    disk.sync_all()  # A node does not sync its second record of the AOF's files.
+    disk.sync_all()
     node.machine.cut_power()
     path = run.rng.choice(paths)
     original = read_file(disk, path)
