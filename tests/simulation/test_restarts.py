@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
@@ -178,17 +179,19 @@ def test_leftover_aof_does_not_replace_the_snapshot_of_another_node(world: World
 WAYS_BACK = "MIGRATION IMPORT {slot} {slot}", "ADDSLOTS {slot}", "SETSLOT {slot} NODE {id}"
 
 
-def delete_elsewhere(world: World, node: Node, other: Node, way_back: str) -> None:
+def delete_elsewhere(
+    world: World, node: Node, other: Node, way_back: str, *, wait: Callable[[World], object] = settle
+) -> None:
     """Move the slot of the key b to another shard, delete the key there, and bring the empty slot back."""
     slot = key_slot(b"b")
     other.call("CLUSTER", "MIGRATION", "IMPORT", slot, slot)
-    settle(world)
+    wait(world)
     other.call("DEL", "b")
     if "IMPORT" not in way_back:
         other.call("CLUSTER", "DELSLOTS", slot)
         wait_for(world, lambda: node.core.slot_map.owners[slot] is None)
     node.call("CLUSTER", *way_back.format(slot=slot, id=node.core.myself.id).split())
-    settle(world)
+    wait(world)
 
 
 @pytest.mark.parametrize("leftover", ["SAVE", *LEFTOVERS])
@@ -211,3 +214,19 @@ def test_deleted_key_does_not_return_from_the_snapshot_of_a_replica(world: World
     replica.call("SAVE")
     delete_elsewhere(world, node, other, way_back)
     assert b"old" not in replica.machine.disk.read_synced(RDB_FILE)
+
+
+@pytest.mark.parametrize("way_back", WAYS_BACK)
+@simulated(topology="cluster", shards=2, persistence="rdb")
+def test_deleted_key_does_not_return_from_a_replica_that_was_down(world: World, way_back: str) -> None:
+    (node, replica), (other, _) = world.list_shards()
+    node.call("SET", "b", "old")
+    world.scheduler.sleep(0.5)
+    replica.call("SAVE")
+    replica.machine.cut_power()
+    delete_elsewhere(world, node, other, way_back, wait=lambda world: world.scheduler.sleep(8))
+    node.machine.cut_power()
+    node.start()
+    replica.start()
+    settle(world)
+    assert node.call("DBSIZE") == replica.call("DBSIZE") == 0

@@ -84,6 +84,8 @@ class Migrations:
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
         self.purge = SlotPurge(self.context, self.blocking, self.reactor, self.cluster, self.on_purge_progress)
         self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
+        self._save_after_loss: Checkpoint | None = None
+        """A save that began after this shard last lost a slot."""
         self._shard_saves: dict[Checkpoint, tuple[Checkpoint, int]] = {}
         """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
         self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
@@ -263,6 +265,7 @@ class Migrations:
             self.blocking.check_conditions()
 
     def on_slots_lost(self, slots: Iterable[int]) -> None:
+        self._save_after_loss = None
         self.purge.add(slots)
 
     def advance_outgoing(self) -> None:
@@ -362,8 +365,18 @@ class Migrations:
             own.is_saved = replication.append_only.sync()
         elif replication.persistence.may_have_saved(empty):
             own = self.checkpoints.request()
+        elif replication.append_only.is_node_persistent and self._has_absent_replica():
+            # That replica may have the old keys in its snapshot, which must not be the latest one of the shard.
+            if self._save_after_loss is None or self._save_after_loss.is_saved is False:
+                self._save_after_loss = self.checkpoints.request()
+            own = self._save_after_loss
         self.ask_replicas_to_save(slot_set.encode(empty))
         return self._include_replicas(own) if awaits_replicas else own
+
+    def _has_absent_replica(self) -> bool:
+        core = self.cluster.core
+        present = {core.myself.id, *(link.node_id for link in self.responsive_replicas())}
+        return any(node.id not in present for node in core.copies.holders(core.myself))
 
     def track_moved_keys(self, slot: int, token: bytes) -> None:
         """Remember a source's token for as long as the keys that it sends with MIGRATE cannot have been dropped."""
@@ -461,6 +474,7 @@ class Migrations:
 
     def on_promotion(self) -> None:
         """Schedule a purge of the keys that the old primary had from unfinished or completed migrations."""
+        self._save_after_loss = None
         self._promotion_check = self.cluster.start_convergence_check()
 
     def abort_for_role_change(self, reason: str) -> None:
