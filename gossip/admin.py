@@ -237,10 +237,11 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
         core.merger.remove_node(node)
     core.membership.reset()
     core.replay_protection.reset()
-    core.outbox.rumors.clear()
     core.unsharded_databases.forget()
     core.durability.forget()
     core.records.drop_catalog()
+    core.records.give_up_catalog_votes()
+    core.outbox.rumors.clear()
     if hard:
         core.view.current_epoch = 0
         core.voter.forget()

@@ -15,6 +15,7 @@ from dataclasses import replace
 from math import inf
 from typing import Any, Final
 
+from .catalog.agreement import CatalogAgreement
 from .detection.cluster_state import Health
 from .detection.convergence import ConvergenceCheck
 from .detection.detector import Detector
@@ -41,7 +42,7 @@ from .model.errors import Dropped
 from .model.interfaces import LocalReplication, Rng
 from .model.member import NEVER, Address, ClusterNode, NodeRecord, check_step
 from .model.messages import EPOCH_FIELDS, Keyring, Kind, Message
-from .model.nodes_conf import SavedState
+from .model.nodes_conf import CatalogVote, SavedState
 from .model.position import CANDIDATE, CopyStatus
 from .model.protocol import PROTOCOL_VERSION
 from .model.view import ClusterView
@@ -153,6 +154,8 @@ class ClusterCore:
         self._rumor_handler = RumorHandler(
             view, registry, records, detector, self.merger, self.unsharded_databases, self.membership, self.rediscovery
         )
+        catalog_vote = saved.catalog_vote if saved is not None else CatalogVote()
+        self.catalog = CatalogAgreement(rng, clock, view, outbox, records, self.removals, catalog_vote)
         self._handlers = self._message_handlers()
 
         self.slot_map.update(self.myself, self.nodes.values())
@@ -289,6 +292,8 @@ class ClusterCore:
             Kind.LEASE_GRANT: self.leadership.followers.on_lease_grant,
             Kind.KEYS_REQUEST: self.key_migration.on_request,
             Kind.KEYS_ANSWER: self.key_migration.on_answer,
+            Kind.CATALOG_REQUEST: self.catalog.on_request,
+            Kind.CATALOG_VOTE: self.catalog.on_vote,
         }
 
     def _on_vote_request(self, sender: ClusterNode, message: Message) -> None:
@@ -395,6 +400,7 @@ class ClusterCore:
             return self.outbox.take_routine()
         self.voter.update()
         self.election.tick()
+        self.catalog.tick()
         self.update_health()
         halt_reason, was_recovering = self.leadership.halt_reason, self.leadership.is_recovering
         self.leadership.tick()
@@ -402,7 +408,9 @@ class ClusterCore:
             self.update_health()
         effects = self.outbox.take_all(self.snapshot)
         idle = self.election.is_idle()
-        due_ms = min(self.outbox.deadline_ms(), inf if idle else self.election.deadline_ms())
+        due_ms = min(
+            self.outbox.deadline_ms(), self.catalog.deadline_ms(), inf if idle else self.election.deadline_ms()
+        )
         self.clock.update_due_ms = min(
             due_ms, self.membership.deadline_ms(), self.health.deadline_ms(), self.leadership.deadline_ms()
         )
@@ -420,10 +428,12 @@ class ClusterCore:
 
     def update_health(self) -> None:
         """Confirm this node if possible, and recompute `cluster_state`."""
-        if self.health.check_quorum() and self._override_granted_epoch():
+        may_vote = self.catalog.has_caught_up or not self.myself.is_learner
+        if self.health.check_quorum() and may_vote and self._override_granted_epoch():
             self.confirm()
         leadership = self.leadership
-        self.health.update_state(leadership.recovery_reason() if leadership.is_recovering else leadership.halt_reason)
+        reason = leadership.recovery_reason() if leadership.is_recovering else leadership.halt_reason
+        self.health.update_state(reason, has_caught_up=self.catalog.has_caught_up)
 
     def _override_granted_epoch(self) -> bool:
         """Take an epoch above `Voter.granted_epoch` if necessary, and return whether this node may be confirmed."""
@@ -464,6 +474,7 @@ class ClusterCore:
             granted_epoch=max(self.voter.granted_epoch, self.handoff.offered_epoch()),
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
             removals=[*self.removals.entries.values()],
+            catalog_vote=self.catalog.vote,
         )
         return nodes_conf.snapshot(self.view, optional_vars)
 

@@ -20,7 +20,7 @@ RECEIPT = "cluster-apply-receipt"
 """The entry in which `apply` records the latest file."""
 REBALANCING = "cluster-rebalancing"
 """The entry by which `apply` tells an unfinished change of the number of shards from a deliberate imbalance."""
-CHANGE_TIMEOUT_MS = 35_000.0
+CHANGE_TIMEOUT_MS = 155_000.0
 """Longer than the node's own limit, whose error says more."""
 
 

@@ -26,7 +26,7 @@ from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
 from pyredis_cluster.node.cluster.catalog import store
-from pyredis_cluster.node.cluster.catalog.model import SETTING, USERS, Catalog, Change, Writes
+from pyredis_cluster.node.cluster.catalog.model import SETTING, USERS, Catalog, Change, Holding, Writes
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.config.table import PATH_LINES
 from pyredis_cluster.node.protocol.quoting import split_args
@@ -381,7 +381,7 @@ class LaunchedCluster:
             (USERS,) if name == USERS else (SETTING, name): os.fsencode(entries[name]) for name in entries
         }
         if writes:
-            saved = store.Saved(Catalog().apply(Change(1, "", writes)))
+            saved = Holding(Catalog().apply(Change(1, "", writes)))
             store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved)
 
     def _read_catalog_version(self, node: LaunchedNode) -> int:

@@ -113,15 +113,18 @@ class Health:
             return False
         return self._convergence is not None and self._convergence.is_reached()
 
-    def update_state(self, reason: str) -> None:
-        """Recompute the state after `check_quorum`. `reason` says why this primary cannot lead its shard, or is ""."""
+    def update_state(self, reason: str, *, has_caught_up: bool) -> None:
+        """Recompute the state after `check_quorum`.
+
+        `reason` says why this primary cannot lead its shard, or is "". `has_caught_up` is that of `CatalogAgreement`.
+        """
         if self.is_isolated:
             reason = "no quorum"
         elif (self._myself.is_primary or self._myself.record.catalog.version) and not self.confirmed:
             reason = "not confirmed by a majority yet"
         self.may_be_replaced = bool(reason) and self._myself.is_primary and self._has_other_copies()
         if self._was_away:
-            self._compare_catalogs()
+            self._compare_catalogs(has_caught_up=has_caught_up)
         reason = reason or ("catching up with the catalog" if self.is_catching_up else self._coverage_failure())
         self.reason = reason
         ok = not reason
@@ -135,10 +138,12 @@ class Health:
         index = self._view.member_index
         return len(index.shard(self._myself.record.shard_id)) > 1 or bool(index.replicas_of(self._myself.id))
 
-    def _compare_catalogs(self) -> None:
-        # The majority that confirms this node includes a member that has saved every acknowledged change.
+    def _compare_catalogs(self, *, has_caught_up: bool) -> None:
+        # The majority that confirms this node includes a member that has saved every acknowledged change,
+        # unless such members have since been removed, reset or outnumbered.
+        may_lack_change = not has_caught_up and any(node.record.catalog.version for node in self._view.nodes.values())
         later = self._view.find_later_catalogs(self._myself.record.catalog)
-        self.is_catching_up = any(not node.failed for node in later)
+        self.is_catching_up = may_lack_change or any(not node.failed for node in later)
         self._was_away = self.is_catching_up or not self.confirmed
 
     def _coverage_failure(self) -> str:

@@ -107,6 +107,7 @@ class Removals:
         return max((entry.version for entry in self.entries.values()), default=0)
 
     def _store(self, new: list[Removal]) -> None:
+        self._view.member_changes += len(new)
         merged = self.entries | {entry.node_id: entry for entry in new}
         self.entries = {entry.node_id: entry for entry in sorted(merged.values())[-REMOVALS_MAX:]}
         hashed = int.from_bytes(blake2b(pack(self.export()), digest_size=8, person=b"removals").digest(), "big")

@@ -159,7 +159,7 @@ class DropData:
 
 @dataclass(frozen=True, slots=True)
 class CatalogsChanged:
-    """Compare the catalog with those that the members announce."""
+    """Compare the catalog with those that the members announce, and read the state of its agreement."""
 
 
 @dataclass(frozen=True, slots=True)

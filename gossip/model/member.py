@@ -63,7 +63,7 @@ DEFAULT_PRIORITY = 100
 
 _FIELD_TYPES = (
     bytes, int, str, int, int, str, str, bytes, bytes, int, bytes, int, int, int, int, str, int, int, int, int,
-    int, int, int, int, int,
+    int, int, int, int, int, int, int,
 )  # fmt: skip
 
 
@@ -87,19 +87,27 @@ class CatalogStamp(NamedTuple):
 
     `removals` is the latest version of a `Removal` that its changes knew of. It comes before `version`, because:
     1. A majority is given up and removed. 2. It returns, and makes more changes than the others. 3. It is invited.
+
+    `proposal_epoch` is the epoch of the proposal for the next version that a node has saved with this one, or 0.
     """
 
     origin: int = 0
     removals: int = 0
     version: int = 0
     change_id: int = 0
+    proposal_epoch: int = 0
+
+    @property
+    def chosen(self) -> CatalogStamp:
+        """The stamp of the version alone, without a proposal."""
+        return CatalogStamp(self.origin, self.removals, self.version, self.change_id)
+
+    def includes(self, other: CatalogStamp) -> bool:
+        """Return whether a node with this stamp has nothing to fetch from a node with the other."""
+        return other.origin in (0, self.origin) and self >= other
 
 
 NO_CATALOG: Final = CatalogStamp()
-
-
-def is_up_to_date(stamp: CatalogStamp, wanted: CatalogStamp) -> bool:
-    return stamp.origin == wanted.origin and stamp >= wanted
 
 
 @dataclass(frozen=True)
@@ -113,6 +121,7 @@ class NodeRecord:
         promotion_epoch: The epoch in which this primary was promoted, or 0.
         final_position: Where this primary last shut down, with all its writes on its disk or a replica.
         catalog: The version of the catalog on its disk.
+        generation: How often it has given up its votes on the catalog. Each time, it counts as a new member.
         protocol: The protocol version of its process, or 0 if the record was loaded from nodes.conf.
         extras: The fields that later versions append. Every node relays them, so that the digests agree.
     """
@@ -136,6 +145,7 @@ class NodeRecord:
     promotion_epoch: int = 0
     final_position: Position = NO_DATA
     catalog: CatalogStamp = NO_CATALOG
+    generation: int = 0
     protocol: int = 0
     extras: tuple[Any, ...] = field(default=(), hash=False)
     # Not cached_property, which mypyc compiles as an ordinary property without a cache.
@@ -186,6 +196,7 @@ class NodeRecord:
                 self.promotion_epoch,
                 *self.final_position,
                 *self.catalog,
+                self.generation,
                 self.protocol,
                 *self.extras,
             ]
@@ -278,7 +289,7 @@ def _unpack_record(data: bytes) -> NodeRecord:
     return NodeRecord(
         node_id.hex(), version, ip, port, bus_port, hostname, nodename, shard.hex(), primary.hex(), epoch,
         slot_set.decode(slots), flags, priority, boot, tls_port, zone, promotion_epoch, Position(*rest[6:9]),
-        CatalogStamp(*rest[9:13]), rest[13], _check_extras(tuple(rest[14:])),
+        CatalogStamp(*rest[9:14]), rest[14], rest[15], _check_extras(tuple(rest[16:])),
     )  # fmt: skip
 
 

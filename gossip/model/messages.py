@@ -69,6 +69,8 @@ class Kind(IntEnum):
     LEASE_GRANT = 29
     KEYS_REQUEST = 30
     KEYS_ANSWER = 31
+    CATALOG_REQUEST = 32
+    CATALOG_VOTE = 33
 
 
 KIND_NAMES = {
@@ -102,6 +104,8 @@ KIND_NAMES = {
     Kind.LEASE_GRANT: "lease-grant",
     Kind.KEYS_REQUEST: "keys-req",
     Kind.KEYS_ANSWER: "keys-answer",
+    Kind.CATALOG_REQUEST: "catalog-req",
+    Kind.CATALOG_VOTE: "catalog-vote",
 }
 
 BODIES: dict[int, tuple[type, ...]] = {
@@ -136,6 +140,9 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.LEASE_GRANT: (int, int),  # the same
     Kind.KEYS_REQUEST: (int, int),  # slot or 16384 for all, nonce
     Kind.KEYS_ANSWER: (int, int, int),  # slot, nonce, number of keys
+    # promised epoch, whether the recipient has that promise, digest of the members, their changes, CatalogStamp
+    Kind.CATALOG_VOTE: (int, bool, int, int, int, int, int, int, int),
+    Kind.CATALOG_REQUEST: (int, bool, int, int, int, int, int, int, int, int),  # the same, and an epoch or 0
 }
 
 

@@ -1,9 +1,9 @@
 """Render CLUSTER NODES, and render and parse nodes.conf, in Redis's format.
 
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
-`witnesses`, `learners`, `zones`, `promotions` and `finalPositions` (see `NodeRecord`), `offers` (see
+`witnesses`, `learners`, `zones`, `promotions`, `finalPositions` and `generations` (see `NodeRecord`), `offers` (see
 `slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
-`cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of the unsharded databases).
+`catalogVote`, `cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of unsharded databases).
 `minProtocol` is the oldest protocol version that may start from this node's files.
 The last one, `checksum`, is the CRC-32 of everything before it.
 """
@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, NamedTuple
 from zlib import crc32
 
 from . import slot_set
@@ -22,8 +22,10 @@ from .errors import CorruptedConfig, Dropped, NewerConfig
 from .member import (
     LEARNER,
     NEVER,
+    NO_CATALOG,
     NOFAILOVER,
     WITNESS,
+    CatalogStamp,
     ClusterNode,
     NodeRecord,
     Removal,
@@ -44,11 +46,26 @@ _FIELDS_IN_VARS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "zones": ("zone", str),
     "promotions": ("promotion_epoch", int),
     "finalPositions": ("final_position", parse_position),
+    "generations": ("generation", int),
 }
 """The record field that each variable lists by node ID, and its parser."""
 _DEFAULTS = NodeRecord("")
 RANGES_CACHED_MAX = 64
 """How many rendered slot sets are cached. They change far less often than the rest of a line."""
+
+
+class CatalogVote(NamedTuple):
+    """A node's part in the agreement on the catalog.
+
+    Attributes:
+        promised_epoch: The epoch below which it votes for no proposal.
+        member_changes: The joins and removals since it last caught up.
+        stamp: The version and the proposal that it has accepted. The catalog's file has their contents.
+    """
+
+    promised_epoch: int = 0
+    member_changes: int = 0
+    stamp: CatalogStamp = NO_CATALOG
 
 
 def describe(view: ClusterView, node: ClusterNode, wall: Callable[[float], int], *, is_suspect: bool, tls: bool) -> str:
@@ -122,9 +139,11 @@ def render_optional_vars(
     granted_epoch: int,
     unsharded_databases: tuple[int, int] | None,
     removals: list[Removal],
+    catalog_vote: CatalogVote,
 ) -> str:
     """Render the end of the `vars` line. The arguments are fields of `SavedState`."""
-    text = ""
+    promised_epoch, member_changes, stamp = catalog_vote
+    text = f" catalogVote {promised_epoch}:{member_changes}:" + ":".join(map(str, stamp))
     if offers:
         text += " offers " + ",".join(f"{source}:{target}:{epoch}" for source, target, epoch in offers)
     if durability is not None:
@@ -216,6 +235,7 @@ class SavedState:
     unsharded_databases: tuple[int, int] | None = None
     """The epoch and the bitmap, or None if the file has none."""
     removals: list[Removal] = field(default_factory=list)
+    catalog_vote: CatalogVote = field(default_factory=CatalogVote)
 
 
 def load(text: str) -> SavedState:
@@ -286,6 +306,8 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
             state.unsharded_databases = int(epoch), int(databases, 16)
         elif name.lower() == "removals":
             state.removals = [_read_removal(entry) for entry in value.split(",")]
+        elif name.lower() == "catalogvote":
+            state.catalog_vote = _read_catalog_vote(value)
         elif name.lower() in _FLAGS_IN_VARS:
             for node_id in map(_node_id, value.split(",")):
                 state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]
@@ -301,6 +323,11 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif words[-2] != _CHECKSUM.strip() and _CHECKSUM_REMAINS.search(f"{name} {value}"):
             raise ValueError("the checksum itself is damaged")
     return versions
+
+
+def _read_catalog_vote(text: str) -> CatalogVote:
+    promised, changes, origin, removals, version, change_id, proposal_epoch = map(int, text.split(":"))
+    return CatalogVote(promised, changes, CatalogStamp(origin, removals, version, change_id, proposal_epoch))
 
 
 def _read_removal(text: str) -> Removal:

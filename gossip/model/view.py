@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .member import CatalogStamp, ClusterNode, NodeRecord, is_up_to_date
+from .member import CatalogStamp, ClusterNode, NodeRecord
 from .member_index import MemberIndex
 from .slot_map import SlotMap
 
@@ -18,6 +18,7 @@ class ClusterView:
         boot: The random ID of this process.
         failed: The members that are marked FAIL.
         digest: The XOR of the digests of all members and cluster-wide settings. Nodes that agree have the same one.
+        member_changes: Counts the joins and removals that this node has learned of.
     """
 
     def __init__(self, myself: NodeRecord) -> None:
@@ -28,7 +29,7 @@ class ClusterView:
         self.failed: dict[str, ClusterNode] = {}
         self.slot_map = SlotMap(self.myself)
         self.digest = self.myself.digest
-        self.current_epoch = self.last_vote_epoch = 0
+        self.current_epoch = self.last_vote_epoch = self.member_changes = 0
 
     def max_epoch(self) -> int:
         """Return the highest known epoch."""
@@ -46,7 +47,7 @@ class ClusterView:
             slots[node.record.catalog.origin] = slots.get(node.record.catalog.origin, 0) | node.owned
         origin = max(sorted(slots), key=lambda origin: slots[origin].bit_count(), default=0)
         others = [node for node in holders if node is not self.myself and node.record.catalog.origin == origin]
-        return [node for node in others if not is_up_to_date(own, node.record.catalog)]
+        return [node for node in others if not own.includes(node.record.catalog.chosen)]
 
     # Voters
 

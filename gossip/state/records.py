@@ -42,6 +42,7 @@ class Records:
         self._clock.mark_dirty()
         node = ClusterNode(record, boot=record.boot, joined_at_ms=self._clock.now_ms)
         self._view.nodes[record.id] = node
+        self._view.member_changes += 1
         self._view.member_index.on_join(node)
         self._view.digest ^= node.digest
         self._slot_map.update(node, self._view.nodes.values())
@@ -55,8 +56,13 @@ class Records:
 
     def drop_catalog(self) -> None:
         self._outbox.emit(DropCatalog())
-        if self._myself.record.catalog.version:
+        if self._myself.record.catalog != NO_CATALOG:
             self.change_self(catalog=NO_CATALOG)
+
+    def give_up_catalog_votes(self) -> None:
+        """Become a new member as far as the catalog is concerned, so that no majority relies on earlier votes."""
+        self.change_self(generation=self._myself.record.generation + 1)
+        self._outbox.persist()
 
     def replace_record(self, node: ClusterNode, record: NodeRecord) -> int:
         """Store a new record of `node`, and return the slots whose owner changed."""
@@ -67,6 +73,8 @@ class Records:
         self._view.digest ^= node.digest
         self.compare_catalog(before)
         self.compare_catalog(record)
+        if record.generation != before.generation:
+            self._view.member_changes += 2  # A removal and a join.
         if record.shard_id != before.shard_id:
             self._registry.on_shard_changed(node, before.shard_id)
         if record.boot not in (0, node.boot):  # A new process numbers its datagrams from the start.

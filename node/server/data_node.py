@@ -278,7 +278,9 @@ class DataNode(Server):
         file = NodesFile(config.cluster_config_file)
         saved = file.load()
         sockets = bind_sockets(config, secret)
-        record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.catalog.stamp)
+        if saved is not None and not self.config.cluster_allow_data_loss:
+            store.require(saved.catalog_vote.stamp)
+        record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
         driver = CoreDriver(create_core(self.context, record, saved=saved, data=data), file, reactor, self.scripting)
         follow_config(driver, config, sockets.port)
         streams = BusStreams(driver, config, secret=secret, sockets=sockets, tls=self.tls)

@@ -18,7 +18,7 @@ from pyredis_cluster.gossip.model.effects import (
     SlotsLost,
 )
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
-from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
+from pyredis_cluster.gossip.model.member import NO_CATALOG, WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
 from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, UNBOUND_HINT_MAX_MS
 from pyredis_cluster.gossip.ownership.voting import slots_digest
@@ -221,6 +221,9 @@ def test_learner_votes_once_a_majority_knows_it() -> None:
     bench.effects()
     assert bench.core.myself.is_learner, "one of two is no majority, for however long it was in reach"
     bench.hear_from(3)
+    assert bench.core.myself.is_learner, "it may lack a change of the catalog"
+    bench.receive(3, Kind.CATALOG_VOTE, 0, False, bench.core.catalog.ballot.digest, 0, *NO_CATALOG)
+    bench.effects()
     assert not bench.core.myself.is_learner
     assert bench.core.voter.can_vote()
 

@@ -45,11 +45,8 @@ INSERTIONS = {
         "    version: int": "; extra: int = 7",
         "    history: Mapping[int, str] = {}": "; extra: int = 7",
     },
-    "node/cluster/catalog/store.py": {"    accepted: Change | None = None": "; extra: int = 7"},
-    "node/cluster/catalog/agreement.py": {
-        "self._core.myself.id, *request": ", 7",
-        "saved.accepted_ballot, saved.accepted": ", 7",
-    },
+    "node/cluster/catalog/store.py": {"saved.epoch, saved.proposal": ", 7"},
+    "node/cluster/catalog/local.py": {"self._core.myself.id, known": ", 7", "else catalog, epoch, proposal": ", 7"},
     "node/cluster/gateway/protocol.py": {"    resume_args: Args | None": "; extra: int = 7"},
     "node/commands/cluster/gateway.py": {"backend.boundary.hex().encode()": ' + b" word"'},
     "node/modules/fan_out.py": {"slot_set.encode(answer.slots)": ", 7"},

@@ -22,7 +22,7 @@ class Channel:
 
     Args:
         handshake: A completed one.
-        boot: The responder's boot ID. Without that, diverting two requests to one member would give it two votes.
+        boot: The responder's boot ID. It keeps a request from being diverted to another member.
     """
 
     def __init__(self, handshake: Handshake, boot: int) -> None:

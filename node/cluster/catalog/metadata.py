@@ -20,7 +20,7 @@ from ...storage.keyspace import metadata
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.metadata import HISTORY_BITS, Changes, Metadata
 from ..routing import ClusterRouter
-from .agreement import Plan
+from .local import Plan
 from .model import METADATA, Catalog, Writes
 
 _NO_METADATA: Final = Metadata()

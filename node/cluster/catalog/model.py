@@ -5,7 +5,7 @@ A later release adds state under new keys, which this one stores and passes on. 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -63,9 +63,12 @@ class Catalog(NamedTuple):
         stamp, entries, history, *_ = fields
         return cls(CatalogStamp(*stamp), {key: Entry(*each[:2]) for key, each in entries.items()}, history)
 
+    def stamp_after(self, change: Change) -> CatalogStamp:
+        stamp, removals = self.stamp, max(self.stamp.removals, change.removals)
+        return CatalogStamp(stamp.origin or change.id, removals, stamp.version + 1, change.id)
+
     def apply(self, change: Change) -> Catalog:
-        origin, removals, version, _ = self.stamp
-        stamp = CatalogStamp(origin or change.id, max(removals, change.removals), version + 1, change.id)
+        stamp = self.stamp_after(change)
         kept = {key: entry for key, entry in self.entries.items() if key not in change.writes}
         written = {key: Entry(value, stamp.version) for key, value in change.writes.items() if value is not None}
         history = [*self.history.items(), (change.id, change.summary)]
@@ -88,9 +91,22 @@ class Catalog(NamedTuple):
         return self.entries[key].version if key in self.entries else 0
 
 
-def has_credentials(keys: Iterable[Key]) -> bool:
-    """Return whether any of the keys is that of users or of a password."""
-    return any(key[0] == USERS or (key[0] == SETTING and key[1] in SECRET_LINES) for key in keys)
+class Holding(NamedTuple):
+    """What a node has: a version that has been chosen, and the latest known proposal for the next, with its epoch."""
+
+    catalog: Catalog = Catalog()
+    epoch: int = 0
+    proposal: Change | None = None
+
+    @property
+    def stamp(self) -> CatalogStamp:
+        return self.catalog.stamp._replace(proposal_epoch=self.epoch)
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether it has users or a password."""
+        keys = *self.catalog.entries, *(self.proposal.writes if self.proposal else ())
+        return any(key[0] == USERS or (key[0] == SETTING and key[1] in SECRET_LINES) for key in keys)
 
 
 def pack(value: object) -> bytes:

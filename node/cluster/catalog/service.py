@@ -22,9 +22,9 @@ from ...storage.keyspace.metadata import Changes
 from ..driver import CoreDriver
 from ..handshake import Purpose
 from ..streams import BusStreams
-from .agreement import FROZEN, Agreement, Plan
+from .local import CHANGE_TIMEOUT_MS, FROZEN, NOT_CAUGHT_UP, LocalCatalog, Plan
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
-from .model import BACKUP, Catalog, Writes
+from .model import BACKUP, Catalog, Holding, Writes
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
 
@@ -33,8 +33,8 @@ log = logging.getLogger("pyredis")
 PENDING_MAX: Final = 1024
 """The most changes in each `_Queue`."""
 SUMMARY_MAX: Final = 256
-SPREAD_TIMEOUT_S: Final = 2
-"""How long a change that a majority has waits for the other members that have not failed."""
+REPLY_TIMEOUT_MS: Final = CHANGE_TIMEOUT_MS + 30_000
+"""Longer than the limit on the change itself, whose error says more."""
 
 Outcome = Callable[[], Awaitable[CommandError | None]]
 """The function with which a reactor task waits for the error of a change."""
@@ -80,22 +80,23 @@ class CatalogService:
         self._reactor = reactor
         self._settings = settings
         self._metadata = shared_metadata
-        self._agreement = Agreement(driver, store, reactor=reactor, streams=streams, on_learned=self._on_learned)
+        self._local = LocalCatalog(driver, store, reactor=reactor, streams=streams, on_learned=self._on_learned)
         self._requests, self._unstarted = trio.open_memory_channel[_Request](2 * PENDING_MAX)
         self._admin_queue, self._metadata_queue = _Queue(), _Queue()
         self._logged_history = self.catalog.history
         self._logged_errors: dict[str, str] = {}
-        streams.handlers[Purpose.CATALOG] = self._agreement.serve
-        driver.handle(effects.CatalogsChanged, lambda effect: self._agreement.wake())
+        streams.handlers[Purpose.CATALOG] = self._local.serve
+        driver.handle(effects.CatalogsChanged, lambda effect: self._local.wake())
         driver.handle(effects.DropCatalog, lambda effect: self._drop())
 
     @property
     def catalog(self) -> Catalog:
-        return self._agreement.catalog
+        return self._local.catalog
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._agreement.run)
+            nursery.start_soon(self._local.keep_up)
+            nursery.start_soon(self._local.finish_proposals)
             async for request in self._unstarted:
                 nursery.start_soon(self._carry_out, request)
 
@@ -129,7 +130,7 @@ class CatalogService:
             return plan(catalog)
 
         request = self._submit(queue, f"User {as_text(user.name)} at {as_text(caller.peer)} {action}", plan_if_allowed)
-        return partial(self._wait, request)
+        return partial(self._wait, caller, request)
 
     def _submit(self, queue: _Queue, summary: str, plan: Plan) -> _Request:
         request = _Request(queue, summary[:SUMMARY_MAX].encode("unicode_escape").decode(), plan)
@@ -137,17 +138,15 @@ class CatalogService:
         self._requests.send_nowait(request)
         return request
 
-    async def _wait(self, request: _Request) -> CommandError | None:
+    async def _wait(self, caller: Client, request: _Request) -> CommandError | None:
+        caller.blocking.extend_timeout(caller, REPLY_TIMEOUT_MS)
         await self._reactor.wait(request.ended)
+        caller.blocking.extend_timeout(caller, caller.config.fan_out_timeout_ms)  # A module's command may go on.
         return request.error
 
     async def _carry_out(self, request: _Request) -> None:
-        agreement = self._agreement
         try:
-            await agreement.change(request.summary, request.plan, request.queue.turn)
-            stamp = self.catalog.stamp
-            with trio.move_on_after(SPREAD_TIMEOUT_S):
-                await agreement.wait_until(lambda: all(node.failed for node in agreement.list_lagging(stamp)))
+            await self._local.change(request.summary, request.plan, request.queue.turn)
         except CommandError as error:
             request.error = error.with_traceback(None)  # No reference cycle
         finally:
@@ -221,7 +220,7 @@ class CatalogService:
 
     def _drop(self) -> None:
         context = self._context
-        self._agreement.learn(Catalog())
+        self._local.hold(Holding())
         self.users.apply(self.catalog, was_away=False)
         self._apply_settings()
         for database in context.keyspace.databases:
@@ -240,7 +239,9 @@ class CatalogService:
 
     def list_problems(self) -> Iterator[str]:
         """Say why the catalog is not in effect here, in phrases whose subject is the node."""
-        yield from filter(None, [self._agreement.problem, FROZEN * self._agreement.is_frozen])
+        yield from filter(None, [self._local.problem, FROZEN * self._local.is_frozen])
+        if self._driver.core.health.is_catching_up and not self._driver.core.catalog.has_caught_up:
+            yield NOT_CAUGHT_UP
         for name, reason in (self._settings.errors | self.users.errors | self._metadata.errors).items():
             yield f"cannot apply {name}: {reason}"
 

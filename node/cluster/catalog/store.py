@@ -1,48 +1,36 @@
-"""The file beside nodes.conf that has this node's catalog, and its vote on the next version."""
+"""The file beside nodes.conf that has the contents of the catalog. The node's votes are in nodes.conf."""
 
 from __future__ import annotations
 
 from pathlib import PurePath
-from typing import Final, NamedTuple
+from typing import Final
 from zlib import crc32
+
+from pyredis_cluster.gossip.model.member import CatalogStamp
 
 from ...config.config import ConfigFileError
 from ...host.files import TrackedPath, write_atomically
 from ...host.system import HOST
-from .model import Catalog, Change, pack, unpack
+from .model import Catalog, Change, Holding, pack, unpack
 
 SUFFIX: Final = ".catalog"
-DAMAGE_REMEDY: Final = "Replace it with a copy from another member of the cluster."
-
-
-class Saved(NamedTuple):
-    """The contents of the file.
-
-    Attributes:
-        unused: Keeps the place of a field of version 0.3.0.
-        promised: The ballot below which this node accepts no change.
-        accepted: The last change that it has accepted, in `accepted_ballot`.
-    """
-
-    catalog: Catalog = Catalog()
-    unused: tuple[()] = ()
-    promised: int = 0
-    accepted_ballot: int = 0
-    accepted: Change | None = None
+DAMAGE_REMEDY: Final = (
+    "Replace it with a copy from a member that is up to date. Or delete it, and start this node once with "
+    "--cluster-allow-data-loss yes: the node then has only the users of its config file until it reaches such a member."
+)
 
 
 def _checksum(data: bytes) -> bytes:
     return b"CATALOG1 %08x" % crc32(data)
 
 
-def read_saved(path: PurePath) -> Saved:
+def read_saved(path: PurePath) -> Holding:
     """Read the file, or raise OSError, or ValueError if it is damaged."""
     header, _, data = HOST.read_file(path).partition(b"\n")
     if header != _checksum(data):
         raise ValueError("wrong checksum")
-    catalog, _, promised, accepted_ballot, accepted, *_ = unpack(data)
-    change = Change.decode(accepted) if accepted else None
-    return Saved(Catalog.decode(catalog), (), promised, accepted_ballot, change)
+    catalog, _, _, epoch, proposal, *_ = unpack(data)  # Version 0.3.0 used the other two fields.
+    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal))
 
 
 class CatalogStore:
@@ -53,13 +41,22 @@ class CatalogStore:
         try:
             self.saved = read_saved(self._path.locate())
         except FileNotFoundError:
-            self.saved = Saved()
+            self.saved = Holding()
         except (OSError, ValueError) as error:
             raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {DAMAGE_REMEDY}") from None
 
-    def save(self, saved: Saved) -> None:
+    def require(self, accepted: CatalogStamp) -> None:
+        """Raise ConfigFileError unless the file has at least what nodes.conf says that this node has accepted."""
+        # 1. A and B revoke a user while C is down. 2. B loses this file. 3. B and C are a majority with that user.
+        if not self.saved.stamp.includes(accepted):
+            raise ConfigFileError(
+                f"The catalog {self._path.locate()} is missing, outdated or from another cluster: this node has "
+                f"voted for version {accepted.version + bool(accepted.proposal_epoch)}. {DAMAGE_REMEDY}"
+            )
+
+    def save(self, saved: Holding) -> None:
         """Replace the contents, or raise OSError."""
         if saved != self.saved:
-            data = pack(saved)
+            data = pack((saved.catalog, (), 0, saved.epoch, saved.proposal))
             write_atomically(self._path.locate(), [_checksum(data), b"\n", data], mode=0o600)
             self.saved = saved

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ...cluster.catalog.agreement import Plan
+from ...cluster.catalog.local import Plan
 from ...cluster.catalog.model import BACKUP, SETTING, USERS, Catalog, Writes
-from ...cluster.catalog.service import CatalogService, Outcome
+from ...cluster.catalog.service import REPLY_TIMEOUT_MS, CatalogService, Outcome
 from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
@@ -18,7 +18,6 @@ from ..docs import container_help
 
 _READ = "admin noscript loading stale"
 _CHANGE = f"{_READ} no_multi"
-_TIMEOUT_MS = 30_000
 _UNFINISHED = CommandError("The change has not finished. It may still take effect")
 
 
@@ -52,7 +51,7 @@ def _reply_later(server: DataNode, client: Client, args: list[bytes], wait: Outc
             client.blocking.complete(client, reply)
 
     task = server.reactor.start_task(service, finish)
-    client.blocking.defer(client, args, _TIMEOUT_MS, task.cancel, lambda client: _UNFINISHED.encode())
+    client.blocking.defer(client, args, REPLY_TIMEOUT_MS, task.cancel, lambda client: _UNFINISHED.encode())
     return NO_REPLY
 
 

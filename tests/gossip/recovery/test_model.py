@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.support.spin import is_proof, run_spin
 
 pytestmark = pytest.mark.requires("spin", "gcc")
 
@@ -16,19 +16,14 @@ LOSS, DEADLOCK = "confirmed", "role[primary]=="
 
 
 def explore(directory: Path, *, is_sync: bool, faults: int, without: str = "0") -> str:
-    """Search all states, and return Spin's report."""
-    shutil.copy(MODEL, directory)
-    options = [f"-DSYNC={is_sync:d}", f"-DFAULTS={faults}", f"-DWITHOUT={without}"]
-    subprocess.run(["spin", *options, "-a", MODEL.name], cwd=directory, check=True)
-    subprocess.run(["gcc", "-w", "-DSAFETY", "-DNOREDUCE", "-o", "pan", "pan.c"], cwd=directory, check=True)
-    return subprocess.check_output(["./pan", "-n"], cwd=directory, text=True)
+    return run_spin(MODEL, directory, SYNC=int(is_sync), FAULTS=faults, WITHOUT=without)
 
 
 @pytest.mark.parametrize("is_sync", [False, True])
 @pytest.mark.parametrize("faults", [2, pytest.param(3, marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
 def test_rule_is_safe_and_free_of_deadlock(tmp_path: Path, is_sync: bool, faults: int) -> None:
     report = explore(tmp_path, is_sync=is_sync, faults=faults)
-    assert "errors: 0" in report and "not completed" not in report and "too small" not in report
+    assert is_proof(report), report
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,11 @@ from unittest.mock import patch
 import pytest
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.node.cluster import streams
-from pyredis_cluster.node.cluster.catalog.agreement import Agreement
+from pyredis_cluster.node.cluster.catalog.local import LocalCatalog
 from pyredis_cluster.node.cluster.catalog.model import pack, unpack
 from pyredis_cluster.node.cluster.catalog.store import _checksum
 
+from tests.simulator.nodes.faults.state_files import read_file
 from tests.simulator.nodes.machine.network import Address, StreamSocket
 from tests.simulator.nodes.machine.process import Process
 from tests.simulator.nodes.script import wait_for
@@ -98,14 +99,14 @@ def test_catalog_without_a_secret_refuses_users_and_passwords(world: World) -> N
 @pytest.mark.parametrize("liars", [1, 2])
 @without_secret
 def test_peers_cannot_give_users_to_a_node_without_a_secret(world: World, liars: int) -> None:
-    lying, may_hold = [node.data.cluster.driver for node in world.data_nodes[:liars]], Agreement._may_hold
-    patch.object(Agreement, "_may_hold", lambda self, keys: self._driver in lying or may_hold(self, keys)).start()
+    lying, may_hold = [node.data.cluster.driver for node in world.data_nodes[:liars]], LocalCatalog._may_hold
+    patch.object(LocalCatalog, "_may_hold", lambda self, keys: self._driver in lying or may_hold(self, keys)).start()
     with suppress(NodeRefused):
         world.data_nodes[0].call("CATALOG", "SET", "users", "user intruder on", timeout_ms=10_000)
     world.scheduler.sleep(2)
     assert (b"intruder" in world.data_nodes[0].call("ACL", "USERS")) == (liars == 2)
     assert world.data_nodes[-1].call("ACL", "USERS") == [b"default"]
-    assert b"intruder" not in world.data_nodes[-1].machine.disk.find(CATALOG_FILE).data
+    assert read_file(world.data_nodes[-1].machine.disk, CATALOG_FILE) is None
 
 
 @with_secret
@@ -146,9 +147,9 @@ def test_catalog_is_encrypted_and_a_recording_of_it_is_useless(world: World) -> 
     sent = record_streams(world)
     first.call("CATALOG", "SET", "users", "user hunter2 on")
     assert b"hunter2" in second.call("ACL", "USERS")
-    recording = bytes(sent[first.machine])
-    assert recording.startswith(b"C") and b"hunter2" not in recording
-    assert len(exchange(world, second, recording)) == 64, "a nonce and its tag"
+    recording = bytes(sent[second.machine])
+    assert recording.startswith(b"C") and b"hunter2" not in recording + sent[first.machine]
+    assert len(exchange(world, first, recording)) == 64, "a nonce and its tag"
 
 
 @pytest.mark.parametrize("data", [b"", b"C", b"S" * 64, b"C" * 100_000, b"S" * 100_000, bytes(100_000)], ids=len)

@@ -247,7 +247,7 @@ def test_removed_majority_does_not_overwrite_the_catalog(world: World) -> None:
 
 @pytest.mark.parametrize("persistence", ["rdb", "always"])
 @simulated(topology="cluster", shards=2)
-def test_indexes_are_adopted_from_the_files_of_a_release_without_a_catalog(world: World, persistence: str) -> None:
+def test_indexes_are_adopted_from_the_data_files_if_every_catalog_is_lost(world: World, persistence: str) -> None:
     world.data_nodes[0].call(*INDEX)
     world.scheduler.sleep(1)
     for node in world.data_nodes:
@@ -255,6 +255,7 @@ def test_indexes_are_adopted_from_the_files_of_a_release_without_a_catalog(world
     kill(*world.data_nodes)
     for node in world.data_nodes:
         node.machine.disk.remove(CATALOG_FILE)
+        node.arguments += ["--cluster-allow-data-loss", "yes"]
     start(world, *world.data_nodes)
     first, second = world.list_primaries()
     first.call("FT.CREATE", "films", *INDEX[2:])

@@ -58,8 +58,8 @@ BUGS = {
     ),
     # The catalog
     "catalog-needs-no-majority": Bug(
-        "cluster.catalog.agreement:Agreement._collect_votes",
-        "len(core.nodes) // 2 + 1",
+        "gossip.catalog.agreement:CatalogAgreement._quorum",
+        "(members + self._ballot_changes) // 2 + 1",
         "1",
         _has_shards,
         "change-catalog",

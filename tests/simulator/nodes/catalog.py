@@ -45,8 +45,7 @@ def read_version(node: Node) -> int:
 
 
 def has_accepted_change(node: Node) -> bool:
-    assert node.data.catalog is not None
-    return node.data.catalog._agreement._store.saved.accepted is not None
+    return node.core.myself.record.catalog.proposal_epoch != 0
 
 
 class CatalogChanges:
@@ -80,14 +79,6 @@ class CatalogChanges:
             pass
         else:
             write.end_s, self._version = self._now_s, max(self._version, reply if isinstance(reply, int) else 0)
-
-    def is_safe_without(self, node: Node) -> bool:
-        """Return whether a majority would still have every change, if a stopped node forgot its catalog."""
-        others = [each for each in self._world.data_nodes if each is not node]
-        if not all(each.is_ready for each in others) or any(map(has_accepted_change, [node, *others])):
-            return False
-        is_changing = any(thread.name == "catalog" and not thread.is_done for thread in self._world.operator.threads)
-        return not is_changing and len(others) > 1 and {*map(read_version, others)} == {read_version(node)}
 
     @property
     def _now_s(self) -> float:

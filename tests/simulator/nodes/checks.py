@@ -88,6 +88,8 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
         problems |= {
             f"is down: {core.health.reason}": not core.health.ok or not core.health.confirmed,
             "has another catalog": core.view.find_later_catalogs(core.myself.record.catalog),
+            "has not caught up with the members": not core.catalog.has_caught_up,
+            "has an unfinished change of the catalog": core.myself.record.catalog.proposal_epoch,
             "has not applied the catalog": data.catalog is None
             or any(data.catalog.list_problems())
             or data.catalog._admin_queue.pending

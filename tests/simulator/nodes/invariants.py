@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.member import NO_CATALOG
 from pyredis_cluster.gossip.model.messages import Kind, Message, decode
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 from pyredis_cluster.gossip.model.sync_set import unpack_sync_set
@@ -25,6 +26,7 @@ from .timeline import Timeline, current_process
 from .world import CONFIG_FILE, NODES_FILE, Node, World
 
 _BALLOT_KINDS = {Kind.AUTH_ACK, Kind.PREPARE, Kind.PROMISE, Kind.SYNC_PROPOSE, Kind.SYNC_ACCEPTED}
+_BALLOT_KINDS |= {Kind.CATALOG_REQUEST, Kind.CATALOG_VOTE}
 _LASTING_VARIABLES = "lastVoteEpoch", "durability", "inSyncSets", "removals", "learners", "promotions", "finalPositions"
 _SENTINEL_VOTES = (
     re.compile(rb"is-master-down-by-addr\r\n(?:.+\n){5}(?P<epoch>\d+)\r\n\$40\r\n(?P<leader>\w{40})"),
@@ -67,6 +69,10 @@ class ElectionAudit:
                 self._check_promise(node, self._shards[target, epoch], epoch)
             case Kind.SYNC_ACCEPTED, (epoch, version, True, _) if is_sync and (target, epoch) in self._shards:
                 self._check_acceptance(node, self._shards[target, epoch], (epoch, version))
+            case Kind.CATALOG_REQUEST | Kind.CATALOG_VOTE, (epoch, _, _, _, *stamp):
+                saved = _read_saved(node).catalog_vote
+                if saved.promised_epoch < epoch or NO_CATALOG != saved.stamp < tuple(stamp[: len(saved.stamp)]):
+                    self._fail("unsaved-vote", f"{node} votes on the catalog before that is on disk")
 
     def _check_writer(self, node: Node) -> None:
         epoch = node.data.journal.epoch
@@ -76,7 +82,7 @@ class ElectionAudit:
                 self._fail("two-leaders", f"{writer} and {node} write under the epoch {epoch.numbers}")
 
     def _check_vote(self, node: Node, candidate: Address, epoch: int) -> None:
-        # The guide to the catalog: its "file holds votes, as nodes.conf does, so do not restore an old copy".
+        # The guide to the catalog: "nodes.conf holds all of a node's votes, so do not restore an old copy".
         is_second = self._votes.setdefault((node.core.myself.id, epoch), candidate) != candidate
         if is_second and epoch > node.forgotten_epoch:
             self._fail("second-vote", f"{node} votes again in epoch {epoch}")

@@ -36,35 +36,11 @@ class KnownFault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "catalog-needs-fast-disks": KnownFault(
-        "A change of the catalog has a fixed timeout, so on slow machines it fails although all nodes work.",
-        lambda settings: settings.is_slow_cluster,
-        r"stalled: the drill change-catalog fails: .*(NOQUORUM|no reply)",
-        r"drills: change-catalog",
-    ),
     "sentinel-needs-fast-replies": KnownFault(
         "Sentinel drops a link after half its timeout, and with it the reply that would have come in time.",
         lambda settings: settings.has_sentinels and settings.is_slow,
         r"stalled: the drill \S+ fails: it has caused .*\+sdown",
         r"\+sdown.*-sdown",
-    ),
-    "joiner-erases-its-promise": KnownFault(
-        "A node that has just joined erases its first promise, so two first changes of the catalog can both be chosen.",
-        lambda settings: settings.is_cluster,
-        r"forked-catalog: version 1 ",
-        r"\A(?!.*(joins\n|catalog is (deleted|copied)))",
-    ),
-    "catalog-votes-are-lost-with-its-file": KnownFault(
-        "A node whose catalog is deleted or replaced keeps its ID and votes again, so a majority can lose a change.",
-        lambda settings: settings.is_cluster,
-        r"(stale|forked|wrong)-catalog: ",
-        r"\[nodes\.conf\.catalog is (deleted|copied)\]",
-    ),
-    "joiners-outvote-a-chosen-change": KnownFault(
-        "Nodes that join while a change of the catalog is chosen but not announced can help to choose another.",
-        lambda settings: settings.is_cluster,
-        r"forked-catalog: ",
-        r"Catalog: [^\n]*\n[^\n]* stop\n.* joins\n.* joins\n",
     ),
     "promoted-replica-is-removed": KnownFault(
         "`del-node` removes a replica that has been promoted since the tool looked, which leaves its slots unserved.",

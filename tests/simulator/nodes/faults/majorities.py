@@ -15,7 +15,7 @@ from ..catalog import SETTINGS, has_accepted_change, read_version
 from ..world import Node
 from .injection import Injection, Steps, fault
 from .membership import changing_members, count_vacancies, joining
-from .state_files import replace_catalog
+from .state_files import replacing_catalog
 
 STAGE_TIMEOUT_S = 1.5
 
@@ -65,7 +65,7 @@ def alternate_majorities(run: Injection) -> Steps:
         interlude = rng.choice(["nothing", "file", "joins"])
         if interlude == "file" and voters[-1].is_ready:
             _kill(run, restarts, voters[-1:])
-            replace_catalog(run, voters[-1])
+            restarts.enter_context(replacing_catalog(run, voters[-1]))
             absent.append(voters[-1])
         elif interlude == "joins":
             for node in absent:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from copy import deepcopy
 
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
@@ -138,25 +139,29 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
 # The catalog
 
 
-def replace_catalog(run: Injection, node: Node) -> None:
-    """Delete a stopped node's catalog, or replace it.
-
-    The guide recommends a copy from another node. It says that a majority which relies on an old file can lose a
-    change. So the file is old only if the other members are a majority that has all changes, and none is under way.
-    """
-    world, disk = run.world, node.machine.disk
-    versions: dict[str, Sequence[bytes | None]] = {"deleted": [None], "copied": _list_copies(run, CATALOG_FILE)}
-    if not world.is_changing_members and run.load.catalog.is_safe_without(node):
-        versions["old"] = disk.overwritten[CATALOG_FILE]
-    _replace(run, node, CATALOG_FILE, versions)
+@contextmanager
+def replacing_catalog(run: Injection, node: Node) -> Iterator[None]:
+    """Delete or replace a stopped node's catalog. If the node does not start, the operator puts the right one back."""
+    disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
+    original, copies = read_file(disk, CATALOG_FILE), _list_copies(run, CATALOG_FILE)
+    _replace(run, node, CATALOG_FILE, {"deleted": [None], "copied": copies, "old": disk.overwritten[CATALOG_FILE]})
+    files, node.may_exit = [read_file(disk, path) for path in (CATALOG_FILE, NODES_FILE)], True
+    try:
+        yield
+    finally:
+        if node.ready_s < stopped_s and node not in run.world.retired:
+            node.machine.cut_power()
+            if [read_file(disk, path) for path in (CATALOG_FILE, NODES_FILE)] == files:
+                put_file(disk, CATALOG_FILE, original)
+        node.start()
 
 
 @fault(applies=lambda settings: settings.is_cluster)
 def wrong_catalog_file(run: Injection) -> Steps:
     node = _stop_one(run, [each for each in run.world.data_nodes if read_file(each.machine.disk, CATALOG_FILE)])
-    replace_catalog(run, node)
-    yield
-    node.start()
+    with replacing_catalog(run, node):
+        node.start()
+        yield
 
 
 # nodes.conf

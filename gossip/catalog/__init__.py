@@ -1,0 +1,1 @@
+"""Agreement on the versions of the catalog. Its entries never enter the core."""

@@ -1,0 +1,147 @@
+"""Histories in which a majority could forget a change of the catalog, and changes on slow machines."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+import pytest
+from pyredis_cluster.errors import NodeRefused, OperatorError
+
+from tests.node.cluster.test_catalog import INDEX, kill, start
+from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, read_version
+from tests.simulator.nodes.faults.membership import add
+from tests.simulator.nodes.faults.state_files import CATALOG_FILE, put_file, read_file
+from tests.simulator.nodes.script import settle
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+pytestmark = pytest.mark.exhaustive
+
+three_nodes = simulated(topology="cluster", shards=3, replicas=0, directives={"cluster-require-full-coverage": "no"})
+
+
+def try_to_set(node: Node, name: str, value: int) -> None:
+    with suppress(OperatorError):
+        node.call("CATALOG", "SET", name, value, timeout_ms=10_000)
+
+
+@simulated(topology="cluster", shards=1, replicas=2)
+def test_first_version_of_the_catalog_has_one_content(world: World) -> None:
+    CatalogChanges(world)
+    first, second, _ = world.data_nodes  # The replicas have joined as empty nodes.
+    first.interrupt_when(partial(has_accepted_change, first), first.process.freeze)
+    second.interrupt_when(partial(read_version, second), second.process.freeze)
+    for node, name in ((first, "slowlog-max-len"), (second, "acllog-max-len")):
+        world.operator.spawn("catalog", partial(try_to_set, node, name, 1000))
+        world.scheduler.sleep(0.1)
+    first.process.thaw()
+    world.scheduler.sleep(0.1)
+    second.process.thaw()
+    settle(world)
+
+
+def revoke_user_without(world: World, *absent: Node) -> None:
+    first = world.data_nodes[0]
+    first.call("CATALOG", "SET", "users", "user app on >app ~* +@all")
+    settle(world)
+    kill(*absent)
+    first.call("CATALOG", "SET", "users", "", timeout_ms=5000)
+
+
+def check_that_node_waits(node: Node) -> None:
+    with pytest.raises(NodeRefused, match=r"NOQUORUM.*Nothing was changed.*more nodes must answer"):
+        node.call("CATALOG", "SET", "hz", 20, timeout_ms=60_000)
+    assert not node.core.health.ok and b"more nodes must answer" in node.call("CATALOG", "STATUS")[1][0]
+
+
+def check_that_user_stays_revoked(world: World) -> None:
+    assert world.data_nodes[-1].call("CATALOG", "SET", "hz", 30) == 3
+    assert all(node.call("ACL", "USERS") == [b"default"] for node in world.data_nodes)
+
+
+@pytest.mark.parametrize("is_copied", [False, True], ids=["deleted", "outdated"])
+@three_nodes
+def test_lost_catalog_does_not_bring_a_revoked_user_back(world: World, is_copied: bool) -> None:
+    first, second, absent = world.data_nodes
+    revoke_user_without(world, absent)
+    kill(first, second)
+    put_file(second.machine.disk, CATALOG_FILE, read_file(absent.machine.disk, CATALOG_FILE) if is_copied else None)
+    second.may_exit = True
+    second.start()
+    absent.start()
+    world.scheduler.sleep(3)
+    assert not second.is_running and not absent.core.health.ok
+    put_file(second.machine.disk, CATALOG_FILE, read_file(first.machine.disk, CATALOG_FILE))
+    start(world, first, second)
+    check_that_user_stays_revoked(world)
+
+
+@three_nodes
+def test_node_that_is_allowed_to_start_without_its_catalog_counts_as_a_new_member(world: World) -> None:
+    first, second, absent = world.data_nodes
+    revoke_user_without(world, absent)
+    kill(first, second)
+    put_file(second.machine.disk, CATALOG_FILE, None)
+    second.arguments += ["--cluster-allow-data-loss", "yes"]
+    second.start()
+    absent.start()
+    world.scheduler.sleep(3)
+    check_that_node_waits(absent)
+    start(world, first)
+    check_that_user_stays_revoked(world)
+
+
+@simulated(topology="cluster", shards=1, replicas=4)
+def test_change_survives_the_removal_of_all_but_one_of_its_voters(world: World) -> None:
+    (last, *removed), absent = world.data_nodes[:3], world.data_nodes[3:]
+    revoke_user_without(world, *absent)
+    kill(last, *removed)
+    for node in absent:
+        node.start()
+    world.scheduler.sleep(3)
+    for node in removed:
+        absent[0].call("CLUSTER", "FORGET", node.core.myself.id)
+        world.retire(node)
+    check_that_node_waits(absent[0])
+    start(world, last)
+    check_that_user_stays_revoked(world)
+
+
+@three_nodes
+def test_version_has_one_content_although_nodes_join_before_it_is_announced(world: World) -> None:
+    CatalogChanges(world)
+    proposer, voter, absent = world.data_nodes
+    proposer.call("CATALOG", "CREATE")
+    settle(world)
+    kill(absent)
+    proposer.interrupt_when(lambda: read_version(proposer) > 1, partial(kill, proposer))
+    try_to_set(proposer, "slowlog-max-len", 1000)
+    absent.start()
+    for node in (world.create_data_node(), world.create_data_node()):
+        node.start()
+        add(world, node, [voter, absent])
+    kill(voter)
+    try_to_set(absent, "acllog-max-len", 1000)
+    proposer.start()
+    voter.start()
+    settle(world)
+
+
+@simulated(topology="cluster", shards=2, replicas=1, slow_s=1.0)
+def test_catalog_changes_on_slow_machines(world: World) -> None:
+    for version, node in enumerate(world.data_nodes, start=1):
+        assert node.call("CATALOG", "SET", "slowlog-max-len", version, timeout_ms=60_000) == version
+    assert world.data_nodes[0].call(*INDEX, timeout_ms=60_000) == b"OK"
+
+
+@pytest.mark.parametrize("slow_s", [0.0, 0.15, 1.0])
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_concurrent_changes_all_succeed(world: World, slow_s: float) -> None:
+    def change(node: Node) -> None:
+        for _ in range(1 if slow_s else 10):
+            node.call("CATALOG", "SET", "hz", 20, timeout_ms=130_000)
+
+    for thread in [world.operator.spawn("catalog", partial(change, node)) for node in world.data_nodes]:
+        thread.join()
+    assert read_version(world.data_nodes[0]) == (4 if slow_s else 40)
