@@ -230,3 +230,15 @@ def test_deleted_key_does_not_return_from_a_replica_that_was_down(world: World, 
     replica.start()
     settle(world)
     assert node.call("DBSIZE") == replica.call("DBSIZE") == 0
+
+
+@simulated(topology="cluster", shards=1, replicas=2, persistence="no")
+def test_reset_replica_stays_empty(world: World) -> None:
+    primary, replica, _ = world.data_nodes
+    primary.call("SET", "key", 1)
+    settle(world)
+    disk = replica.machine.disk
+    disk.sync_all()
+    replica.call("CLUSTER", "RESET")
+    names = [name for name, _ in disk.root.walk() if name.endswith("incr.aof")]
+    assert any(b"FLUSHALL" in disk.read_synced(f"/data/appendonlydir/{name}") for name in names)

@@ -168,6 +168,8 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     with cluster.driver.changing() as core:
         admin.require_spare_replica(core)
         admin.reset(core, hard=hard, has_keys=has_keys, now_ms=cluster.driver.now_ms())
+    if server.append_only.is_on:
+        server.append_only.sync()  # After a power cut, the node would claim the slots of its old keys, and serve them.
     return OK
 
 
