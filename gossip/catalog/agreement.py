@@ -75,8 +75,8 @@ class CatalogAgreement:
         self._removals = removals
         self._myself = view.myself
         self._promised_epoch = max(FIRST_EPOCH, saved.promised_epoch, self._stamp.proposal_epoch)
-        self._promised_to = 0
-        """The boot ID of the proposer that has the promise, or 0 if no proposer can get this epoch."""
+        self._promised_to: int | None = -1
+        """The boot ID of the proposer with the promise, or None if none has asked. After a start, it matches none."""
         self._caught_up_changes = view.member_changes - saved.member_changes
         self._seen_changes = view.member_changes
         self._digest: int | None = self._hash_members()
@@ -124,9 +124,11 @@ class CatalogAgreement:
             self._become_idle()
         elif self.state is State.PREPARED and stamp.proposal_epoch == self.ballot.epoch:
             self._open_ballot(State.PROPOSING, self.ballot.epoch, self.ballot.digest)
+        elif self.state is State.IDLE and self.has_caught_up:
+            self._back_off()  # A rival is about to finish.
         if stamp.proposal_epoch:
             for node in self._view.nodes.values():
-                if node.boot == self._promised_to != 0 and node is not self._myself:
+                if node.boot == self._promised_to and node is not self._myself:
                     self._send_vote(node)
 
     # Voting
@@ -135,8 +137,9 @@ class CatalogAgreement:
         """Promise the epoch if it is the highest so far, and reply in any case. A node that catches up asks for 0."""
         epoch = message.body[-1]
         self._check_epoch(epoch)
-        self._raise_promise(epoch, sender.boot)
+        self._raise_promise(epoch)
         if epoch == self._promised_epoch:
+            self._promised_to = self._promised_to or sender.boot
             self._wait_for_proposer()
         self.on_vote(sender, message)  # After a join, all members catch up at once, and need each other's votes.
         self._send_vote(sender)
@@ -147,9 +150,9 @@ class CatalogAgreement:
             self._raise_promise(self._promised_epoch + COUNTER_STEP_MAX)
             raise Dropped("malformed")
 
-    def _raise_promise(self, epoch: int, proposer_boot: int = 0) -> None:
+    def _raise_promise(self, epoch: int) -> None:
         if epoch > self._promised_epoch:
-            self._promised_epoch, self._promised_to = epoch, proposer_boot
+            self._promised_epoch, self._promised_to = epoch, None
             self._outbox.persist()
 
     def _send_vote(self, node: ClusterNode, kind: Kind = Kind.CATALOG_VOTE, *request: int) -> None:
@@ -227,7 +230,8 @@ class CatalogAgreement:
             self._back_off()
         while self.state is State.IDLE and self._clock.now_ms >= self.deadline_ms():
             if self.has_caught_up:
-                self._raise_promise(self._promised_epoch + 1 + self._rng.randrange(EPOCH_STEP_MAX), self._view.boot)
+                self._raise_promise(self._promised_epoch + 1 + self._rng.randrange(EPOCH_STEP_MAX))
+                self._promised_to = self._view.boot
                 self._open_ballot(State.PREPARING, self._promised_epoch, self._members_digest())
             else:
                 self._open_ballot(State.CATCHING_UP, 0, self._members_digest())

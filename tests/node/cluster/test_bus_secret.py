@@ -146,8 +146,8 @@ def test_catalog_is_encrypted_and_a_recording_of_it_is_useless(world: World) -> 
     first.call("CATALOG", "SET", "hz", 20, timeout_ms=5000)
     sent = record_streams(world)
     first.call("CATALOG", "SET", "users", "user hunter2 on")
-    assert b"hunter2" in second.call("ACL", "USERS")
     recording = bytes(sent[second.machine])
+    assert b"hunter2" in second.call("ACL", "USERS")
     assert recording.startswith(b"C") and b"hunter2" not in recording + sent[first.machine]
     assert len(exchange(world, first, recording)) == 64, "a nonce and its tag"
 
