@@ -19,7 +19,7 @@ from ..model.interfaces import LocalReplication, Rng
 from ..model.member import NEVER, ClusterNode
 from ..model.messages import Kind, Message, Rumor, RumorKind
 from ..model.position import Position
-from ..model.stats import Failover
+from ..model.stats import FailoverRecord
 from ..model.transitions import Transitions
 from ..model.view import ClusterView
 from ..ownership.ballot import Ballot
@@ -493,7 +493,7 @@ class Election:
             self._outbox.stats.record_election_end(outcome, len(self._state.ballot.granted), self._clock.now_ms)
         self._enter(_Idle(not_before_ms))
 
-    def _build_timeline(self, primary: ClusterNode, epoch: int, votes: int | None) -> Failover:
+    def _build_timeline(self, primary: ClusterNode, epoch: int, votes: int | None) -> FailoverRecord:
         """Return the record of the promotion that is happening now."""
         manual = self._manual
         stages: dict[str, float] = {}
@@ -510,7 +510,7 @@ class Election:
             stages["election"] = self._outbox.stats.last_election.started_ms
         stages["elected"] = self._clock.now_ms
         stages = dict(sorted(stages.items(), key=lambda stage: stage[1]))
-        return Failover(kind, primary.id, epoch, votes or 0, stages)
+        return FailoverRecord(kind, primary.id, epoch, votes or 0, stages)
 
     def reset(self) -> None:
         """Abandon any election or manual failover, because this node's role is changing."""

@@ -66,7 +66,7 @@ class ElectionRecord:
 
 
 @dataclass(slots=True)
-class Failover:
+class FailoverRecord:
     """The timeline of this node's promotion. `kind` is automatic, manual, forced or takeover.
 
     `stages` holds timestamps. A manual failover starts with requested, paused and caught_up, and an automatic one with
@@ -102,7 +102,7 @@ class BusStats:
     election_outcomes: Counter[str] = field(default_factory=Counter)
     last_election: ElectionRecord | None = None
     promotions: int = 0
-    last_failover: Failover | None = None
+    last_failover: FailoverRecord | None = None
     syncs: int = 0
     sync_sent_bytes: int = 0
     sync_received_bytes: int = 0

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES
-from pyredis_cluster.gossip.model.stats import BusStats, ElectionRecord, Failover
+from pyredis_cluster.gossip.model.stats import BusStats, ElectionRecord, FailoverRecord
 
 from ..storage.journal.journal import Journal
 from .driver import CoreDriver
@@ -24,13 +24,15 @@ _CONTROL_COMMANDS = frozenset((b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC
 class FirstWrite:
     """Records the time of the first write after a promotion, and then calls `on_recorded`."""
 
-    def __init__(self, journal: Journal, now_ms: Callable[[], float], on_recorded: Callable[[Failover], None]) -> None:
+    def __init__(
+        self, journal: Journal, now_ms: Callable[[], float], on_recorded: Callable[[FailoverRecord], None]
+    ) -> None:
         self._on_recorded = on_recorded
         self._journal = journal
         self._now_ms = now_ms
-        self._failover: Failover | None = None
+        self._failover: FailoverRecord | None = None
 
-    def start(self, failover: Failover) -> None:
+    def start(self, failover: FailoverRecord) -> None:
         """Watch the journal, and add the `first_write` stage to `failover` at the next write."""
         self.cancel()
         self._failover = failover
@@ -116,7 +118,7 @@ def _election_text(election: ElectionRecord, now_ms: float) -> str:
     )
 
 
-def failover_text(failover: Failover, wall_ms: Callable[[float], int]) -> str:
+def failover_text(failover: FailoverRecord, wall_ms: Callable[[float], int]) -> str:
     """Render a timeline. `at` is the Unix time of the first stage, and the stages are milliseconds after it."""
     stages = sorted(failover.stages.items(), key=lambda stage: stage[1])
     first_ms = stages[0][1]

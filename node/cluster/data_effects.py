@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from pyredis_cluster.gossip.model import effects, slot_set
-from pyredis_cluster.gossip.model.stats import Failover
+from pyredis_cluster.gossip.model.stats import FailoverRecord
 
 from ..execution.blocking import Blocking
 from ..execution.context import NodeContext
@@ -108,7 +108,7 @@ class DataEffects:
             self._log_failover(failover)
             self._first_write.start(failover)
 
-    def _log_failover(self, failover: Failover) -> None:
+    def _log_failover(self, failover: FailoverRecord) -> None:
         self.driver.events.add("failover", failover_text(failover, self.driver.wall_ms))
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:

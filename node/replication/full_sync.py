@@ -92,7 +92,7 @@ class FullSync(Handler):
             return
         size = HOST.stat(self._fd).st_size
         for link in self.links:
-            link.state = SyncState.SENDING
+            link.become(SyncState.SENDING)
             link.send_snapshot(b"$%d\r\n" % size)
         self.on_drained()
 

@@ -220,7 +220,7 @@ class PrimarySide:
                      self.identity.replid, self.identity.replid2)  # fmt: skip
         if not self.waiting_replicas():
             self._waiting_since_ms = self._clock.monotonic_ms
-        link.state = SyncState.WAIT_SNAPSHOT
+        link.become(SyncState.WAIT_SNAPSHOT)
         self._enter(link)
         sync = self.full_sync
         if sync is not None and sync.is_joinable and sync.links:

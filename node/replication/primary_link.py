@@ -16,6 +16,7 @@ import trio
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.position import Position
+from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ..execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..execution.pausing import PausePurpose
@@ -82,6 +83,15 @@ class LinkState(enum.Enum):
     CONNECTED = "connected"
 
 
+_TRANSITIONS = Transitions(
+    {
+        LinkState.DOWN: {LinkState.CONNECTING, LinkState.DOWN},
+        LinkState.CONNECTING: {LinkState.HANDSHAKE, LinkState.DOWN},
+        LinkState.HANDSHAKE: {LinkState.TRANSFER, LinkState.CONNECTED, LinkState.DOWN},
+        LinkState.TRANSFER: {LinkState.CONNECTED, LinkState.DOWN},
+        LinkState.CONNECTED: {LinkState.DOWN},
+    }
+)
 _NOT_ALLOWED = ("NOAUTH", "NOPERM", "ERR operation not permitted")
 """Authentication and permission errors, which do not end the handshake if PING gets them."""
 _DISCONNECT_MESSAGES = {
@@ -143,7 +153,7 @@ class PrimaryLink(Owner):
         """Start connecting to the primary."""
         self.close()
         self._next_try_ms = self._clock.monotonic_ms + RETRY_INTERVAL_MS
-        self.state = LinkState.CONNECTING
+        self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTING)
         tls, connector = self._config.tls_replication, self._replication.connector
         link = Link(connector, (self.host, self.port), tls=tls, output_max_bytes=OUTPUT_MAX_BYTES)
         self._connection = link.connection
@@ -154,7 +164,7 @@ class PrimaryLink(Owner):
         try:
             await link.wait_until_connected()
             log.info("MASTER <-> REPLICA sync started: %s:%d", self.host, self.port)
-            self.state = LinkState.HANDSHAKE
+            self.state = _TRANSITIONS.move(self.state, LinkState.HANDSHAKE)
             # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
             for command, request in [(each, link.send(each)) for each in self._list_introductions()]:
                 [reply] = await link.receive(request)
@@ -166,7 +176,7 @@ class PrimaryLink(Owner):
             self._report_loss(error.why, error.detail)
             return
         replid, offset = self._replication.position()
-        failover_option = [b"FAILOVER"] if self._replication.failover.is_in_progress else []
+        failover_option = [b"FAILOVER"] if self._replication.role_swap.is_in_progress else []
         self._send([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option])
 
     def _list_introductions(self) -> Iterator[list[bytes]]:
@@ -219,7 +229,7 @@ class PrimaryLink(Owner):
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         if why is DisconnectReason.CLOSED and self.state is LinkState.HANDSHAKE:
             log.warning("Master did not reply to PSYNC, will try later")
-            if not self._replication.failover.on_psync_reply(accepted=False):
+            if not self._replication.role_swap.on_psync_reply(accepted=False):
                 return
         self._report_loss(why, detail)
 
@@ -271,7 +281,7 @@ class PrimaryLink(Owner):
     def _on_psync_reply(self, line: bytes) -> bool:
         words = [word.decode(errors="replace") for word in line.split()]
         replication = self._replication
-        if not replication.failover.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
+        if not replication.role_swap.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
             return False
         if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdecimal():
             log.info("Full resync from master: %s:%s", words[1], words[2])
@@ -298,7 +308,7 @@ class PrimaryLink(Owner):
     # Snapshot
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
-        self.state = LinkState.TRANSFER
+        self.state = _TRANSITIONS.move(self.state, LinkState.TRANSFER)
         self.transfer = Transfer(self._context.keyspace, self._config, replid, offset)
 
     def _on_snapshot_data(self, data: bytes) -> None:
@@ -346,7 +356,8 @@ class PrimaryLink(Owner):
             self._connection.watch()
 
     def _go_online(self) -> None:
-        self.state, self.is_operators_choice = LinkState.CONNECTED, False
+        self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTED)
+        self.is_operators_choice = False
         self._has_synced = self._replication.has_synced = True
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()
@@ -473,7 +484,7 @@ class PrimaryLink(Owner):
             self.transfer = None
         self._resume_ms = 0
         self._replication.clients.pop(self.client.id, None)
-        self.state = LinkState.DOWN
+        self.state = _TRANSITIONS.move(self.state, LinkState.DOWN)
         self._partial_line = b""
         self._handshake.cancel()
         self._unapplied.clear()

@@ -12,6 +12,7 @@ import socket
 from collections.abc import Hashable
 
 from pyredis_cluster.gossip.model.position import Position
+from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ..execution.client import CLIENT_REPLICA, Client
 from ..storage.journal.backlog import Backlog
@@ -38,6 +39,17 @@ class SyncState(enum.Enum):
     def info_name(self) -> str:
         """The replica's `state` in INFO."""
         return "wait_bgsave" if self is SyncState.WAIT_SNAPSHOT else self.value
+
+
+_TRANSITIONS = Transitions[SyncState | None](
+    {
+        None: {SyncState.WAIT_SNAPSHOT, SyncState.ONLINE},
+        SyncState.WAIT_SNAPSHOT: {SyncState.IN_SNAPSHOT},
+        SyncState.IN_SNAPSHOT: {SyncState.SENDING, SyncState.ONLINE},
+        SyncState.SENDING: {SyncState.ONLINE},
+        SyncState.ONLINE: (),
+    }
+)
 
 
 class ReplicaLink:
@@ -140,11 +152,14 @@ class ReplicaLink:
         """Whether its output must drain before more of the snapshot is read."""
         return len(self.client.out) > SNAPSHOT_OUTPUT_HIGH_BYTES
 
+    def become(self, state: SyncState) -> None:
+        self.state = _TRANSITIONS.move(self.state, state)
+
     # Snapshot
 
     def begin(self, offset: int) -> None:
         """Note that its snapshot at `offset` has begun."""
-        self.state = SyncState.IN_SNAPSHOT
+        self.become(SyncState.IN_SNAPSHOT)
         self.next_offset = None if self.snapshot_only else offset + 1
 
     def send_snapshot(self, data: bytes) -> None:
@@ -164,7 +179,7 @@ class ReplicaLink:
 
     def snapshot_sent(self, *, wait_for_ack: bool, now_ms: int) -> None:
         """Mark the replica as online. With `wait_for_ack`, the stream starts only after its first ACK."""
-        self.state = SyncState.ONLINE
+        self.become(SyncState.ONLINE)
         self.ack_time_ms = now_ms
         self.streaming = not wait_for_ack
         connection = self.client.connection
@@ -175,7 +190,7 @@ class ReplicaLink:
 
     def resume(self, offset: int, now_ms: int) -> None:
         """Continue the stream from `offset` after a partial sync."""
-        self.state = SyncState.ONLINE
+        self.become(SyncState.ONLINE)
         self.streaming = True
         self.next_offset = offset
         self.ack_offset = offset - 1

@@ -26,12 +26,12 @@ from ..persistence.aof.manifest import Manifest
 from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError, LoadingError
-from .failover import Failover
 from .identity import Identity
 from .leadership import Leadership, LeaderState
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
+from .role_swap import RoleSwap
 from .transfer import Transfer
 
 log = logging.getLogger("pyredis")
@@ -116,7 +116,7 @@ class Replication:
         """Called when the link comes up or goes down."""
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
-        self.failover = Failover(self)
+        self.role_swap = RoleSwap(self)
         self.leadership = Leadership(self.context, self.pubsub, self.primary.open_backlog)
         self.set_aside = SetAsideFiles(self.persistence)
         self.has_synced = False
@@ -448,6 +448,6 @@ class Replication:
             self.leadership.cron([link.address for link in self.primary.links.values() if link.in_sync])
         if self.link is not None:
             self.link.cron()
-        self.failover.check()
+        self.role_swap.check()
         expire_local_keys(self.context.keyspace)
         self.primary.cron()

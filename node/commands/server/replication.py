@@ -18,10 +18,10 @@ from ...protocol.arguments.options import Options, as_given, everything, flag, o
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.quoting import split_args
 from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
-from ...replication.failover import FailoverState
 from ...replication.primary_link import LACKS, NEW_SAVE, POSITION, RUN_ID, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.replication import DAMAGED
+from ...replication.role_swap import SwapState
 from ...server.data_node import DataNode
 from ..components import node_command
 
@@ -39,7 +39,7 @@ def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if server.config.cluster_enabled:
         raise CommandError("REPLICAOF not allowed in cluster mode.")
     replication = server.replication
-    if replication.failover.state is not FailoverState.NONE:
+    if replication.role_swap.state is not SwapState.NONE:
         raise CommandError("REPLICAOF not allowed while failing over.")
     if args[1].lower() == b"no" and args[2].lower() == b"one":
         if server.state.is_damaged:
@@ -116,9 +116,9 @@ def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     if server.config.cluster_enabled:
         raise CommandError("FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.")
-    failover = server.replication.failover
+    failover = server.replication.role_swap
     if len(args) == 2 and args[1].lower() == b"abort":
-        if failover.state is FailoverState.NONE:
+        if failover.state is SwapState.NONE:
             raise CommandError("No failover in progress.")
         failover.abort("Failover manually aborted")
         return OK
@@ -129,7 +129,7 @@ def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 def _check_can_sync(server: DataNode, client: Client) -> None:
     replication = server.replication
-    if replication.failover.state is not FailoverState.NONE:
+    if replication.role_swap.state is not SwapState.NONE:
         raise CommandError("Can't SYNC while failing over", "NOMASTERLINK")
     if client.out:
         raise CommandError("SYNC and PSYNC are invalid with pending output")
@@ -291,7 +291,7 @@ def _acknowledge(server: DataNode, client: Client, args: Sequence[bytes]) -> byt
         )
         server.blocking.check_conditions()
         server.on_replica_ack()
-        server.replication.failover.check()
+        server.replication.role_swap.check()
     return NO_REPLY
 
 

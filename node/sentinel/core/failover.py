@@ -12,6 +12,8 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Final, NoReturn, TypeVar
 
+from pyredis_cluster.gossip.model.transitions import Transitions
+
 from ...replication.leadership import BEHIND
 from .context import Context
 from .election import JITTER_MS, Election
@@ -30,6 +32,18 @@ FENCE_PORT: Final = 0
 FENCE_MAX_MS: Final = 3 * HANDOVER_TIMEOUT_MS
 """A primary that has been fenced for longer was abandoned by the leader, and counts as down."""
 SENT, IN_PROGRESS, DONE = "reconf_sent", "reconf_inprog", "reconf_done"
+
+_TRANSITIONS: Final = Transitions(
+    {
+        "wait_start": {"select_slave"},
+        "select_slave": {"send_slaveof_noone"},
+        "send_slaveof_noone": {"wait_promotion"},
+        "wait_promotion": {"reconf_slaves"},
+        "reconf_slaves": (),
+    }
+)
+"""The stages of a failover. An abort discards the whole `Failover`."""
+_REPLICA_TRANSITIONS: Final = Transitions({"": {SENT}, SENT: {IN_PROGRESS, DONE}, IN_PROGRESS: {DONE}, DONE: ()})
 
 
 class _Abort(Exception):
@@ -106,7 +120,7 @@ class Failover:
         return True
 
     def _enter(self, state: str, node: DataServer) -> None:
-        self.state = state
+        self.state = _TRANSITIONS.move(self.state, state)
         self._group.notify(f"+failover-state-{state.replace('_', '-')}", node)
 
     # Election
@@ -327,5 +341,5 @@ class Failover:
         return [node for node in self._group.replicas if not node.is_down and self.progress.get(node) != DONE]
 
     def _record(self, node: DataServer, stage: str, event: str) -> None:
-        self.progress[node] = stage
+        self.progress[node] = _REPLICA_TRANSITIONS.move(self.progress.get(node, ""), stage)
         self._group.notify(event, node)

@@ -41,7 +41,7 @@ def replication_fields(server: DataNode) -> Fields:
     backlog = primary.backlog
     return fields | {
         "hello_channel_protected": 1,
-        "master_failover_state": replication.failover.state.value,
+        "master_failover_state": replication.role_swap.state.value,
         "master_replid": identity.replid,
         "master_replid2": identity.replid2,
         "master_repl_offset": replication.offset,

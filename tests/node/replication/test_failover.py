@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import trio
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.node.replication.replica_link import SyncState
 
 from tests.support.node import settle
 
@@ -233,7 +234,7 @@ def test_invalid_arguments_are_rejected(
 
 def test_replica_in_a_full_sync_cannot_be_the_target(node: Node, target_replica: Target) -> None:
     link = next(iter(node.server.replication.primary.links.values()))
-    link.begin(0)
+    link.state = SyncState.IN_SNAPSHOT
     assert (
         node.error("FAILOVER", "TO", "127.0.0.1", target_replica.port) == "ERR FAILOVER target replica is not online."
     )

@@ -246,6 +246,7 @@ def test_full_syncs_back_off_while_the_snapshot_cannot_be_loaded(make_node: Any)
 
     def fail_to_sync() -> None:
         attempts_s.append((node.server.clock.monotonic_ms - start_ms) // 1000)
+        link.state = LinkState.HANDSHAKE
         link._on_received(b"+FULLRESYNC %b 0\r\n$10\r\nno RDB xxx" % (b"a" * 40))
 
     link.connect = fail_to_sync
@@ -263,6 +264,7 @@ def test_full_sync_fails_if_a_library_cannot_be_loaded(make_node: Any) -> None:
     link._on_received(encode_commands([[b"SET", b"k", b"old"], [b"FUNCTION", b"LOAD", library]]))
     link.disconnect("")
     replid = node.server.replication.identity.replid.encode()
+    link.state = LinkState.HANDSHAKE
     link._on_received(b"+FULLRESYNC %b 9999\r\n$%d\r\n%b" % (replid, len(snapshot), snapshot))
     assert link.state is LinkState.DOWN
     assert (node.ask("GET", "k"), node.server.scripting.functions.codes) == (b"old", [library])

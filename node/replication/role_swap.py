@@ -11,6 +11,8 @@ import enum
 import logging
 from typing import TYPE_CHECKING
 
+from pyredis_cluster.gossip.model.transitions import Transitions
+
 from ..execution.pausing import FOREVER_MS, PausePurpose
 from ..protocol.errors import CommandError
 from .replica_link import ReplicaLink
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("pyredis")
 
 
-class FailoverState(enum.Enum):
+class SwapState(enum.Enum):
     """The values of `master_failover_state` in INFO."""
 
     NONE = "no-failover"
@@ -31,14 +33,23 @@ class FailoverState(enum.Enum):
     """This node follows the replica, which its PSYNC FAILOVER is about to promote."""
 
 
-class Failover:
+_TRANSITIONS = Transitions(
+    {
+        SwapState.NONE: {SwapState.WAITING},
+        SwapState.WAITING: {SwapState.IN_PROGRESS, SwapState.NONE},
+        SwapState.IN_PROGRESS: {SwapState.NONE},
+    }
+)
+
+
+class RoleSwap:
     """The state machine of one FAILOVER command at a time."""
 
     def __init__(self, replication: Replication) -> None:
         self._replication = replication
         self._context = replication.context
         self._blocking = replication.blocking
-        self.state = FailoverState.NONE
+        self.state = SwapState.NONE
         self._target: tuple[str, int] | None = None
         self._force = False
         self._timeout_ends_ms: int | None = None
@@ -46,7 +57,7 @@ class Failover:
     @property
     def is_in_progress(self) -> bool:
         """Whether the replica is being asked to become the primary."""
-        return self.state is FailoverState.IN_PROGRESS
+        return self.state is SwapState.IN_PROGRESS
 
     def begin(self, target: tuple[str, int] | None, timeout_ms: int, *, force: bool) -> None:
         """Pause writes until `target`, or any replica if it is None, has caught up.
@@ -56,7 +67,7 @@ class Failover:
         Raises:
             CommandError: If the failover is not possible.
         """
-        if self.state is not FailoverState.NONE:
+        if self.state is not SwapState.NONE:
             raise CommandError("FAILOVER already in progress.")
         if self._context.state.is_replica:
             raise CommandError("FAILOVER is not valid when server is a replica.")
@@ -71,7 +82,7 @@ class Failover:
             if not link.in_sync:
                 raise CommandError("FAILOVER target replica is not online.")
         log.info("FAILOVER requested to %s.", _name(target))
-        self.state = FailoverState.WAITING
+        self.state = _TRANSITIONS.move(self.state, SwapState.WAITING)
         self._target = target
         self._force = force
         self._timeout_ends_ms = self._context.clock.monotonic_ms + timeout_ms if timeout_ms else None
@@ -88,7 +99,7 @@ class Failover:
 
     def check(self) -> None:
         """Proceed if the target has caught up or the timeout has passed. Call it after each ACK and from cron."""
-        if self.state is not FailoverState.WAITING:
+        if self.state is not SwapState.WAITING:
             return
         if self._timeout_ends_ms is not None and self._context.clock.monotonic_ms >= self._timeout_ends_ms:
             if self._force and self._target is not None:
@@ -107,7 +118,7 @@ class Failover:
                 return
 
     def _hand_off(self, target: tuple[str, int]) -> None:
-        self.state = FailoverState.IN_PROGRESS
+        self.state = _TRANSITIONS.move(self.state, SwapState.IN_PROGRESS)
         self._target = target
         self._replication.follow(*target)
 
@@ -129,7 +140,7 @@ class Failover:
         self._end()
 
     def _end(self) -> None:
-        self.state = FailoverState.NONE
+        self.state = _TRANSITIONS.move(self.state, SwapState.NONE)
         self._target = None
         self._blocking.unpause(PausePurpose.FAILOVER)
 
