@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from pyredis_cluster.client.core.slot_map import parse_fields
-from pyredis_cluster.node.findings.reports import find_write_error
+from pyredis_cluster.node.findings.reports import describe_sync_conflict, find_write_error
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import Access, AdminConnection, in_parallel
@@ -90,10 +90,12 @@ def _read_process(address: Address, access: Access, expected: Sequence[Address])
             return ProcessStatus(address, "unknown", problem=f"is unavailable: {error}")
     offset = int(info["master_repl_offset"])
     if info["role"] == "master":
-        code = "LOADING" if info.get("leader_state") == "waiting" else find_write_error(info)
+        code = find_write_error(info)
         return ProcessStatus(address, "primary", address, offset=offset, problem=code and f"rejects writes with {code}")
     upstream = Address(info["master_host"], int(info["master_port"]))
     problem = None if info["master_link_status"] == "up" else "is not in sync"
+    if "sync_conflict" in info:
+        problem = describe_sync_conflict(upstream.host, upstream.port)
     return ProcessStatus(address, "replica", upstream, offset=offset, problem=problem)
 
 

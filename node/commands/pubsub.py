@@ -9,7 +9,7 @@ from ..protocol.arguments.glob import matcher
 from ..protocol.arguments.numbers import parse_integer
 from ..protocol.errors import CommandError, as_text, subcommand_error
 from ..protocol.reply import ZERO, array, bulk, bulk_array, integer
-from ..replication.leadership import HELLO_CHANNEL
+from ..replication.restart_guard import HELLO_CHANNEL
 from ..server.base import Server
 from .components import pubsub_command, server_command
 from .docs import container_help
@@ -113,10 +113,10 @@ def publish(server: Server, client: Client, args: list[bytes]) -> bytes:
     """
     if args[1] == _HELLO_CHANNEL:
         if client.flags & CLIENT_PRIMARY:  # Redis does not check the sender. Sentinels greet each replica themselves.
+            server.on_sentinel_hello()
             return ZERO
         server.users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
-        if server.obey_sentinel(client, args[2]):
-            return ZERO
+        server.on_sentinel_hello()
     pubsub = server.pubsub
     count = pubsub.publish(args[1], args[2])
     if client.context.journal.active or pubsub.peers is not None:

@@ -17,7 +17,7 @@ from ..protocol.arguments.glob import matches
 from ..protocol.arguments.numbers import parse_integer_between
 from ..protocol.errors import CommandError, NotIntegerError, as_text
 from ..protocol.reply import OK, array, bulk, bulk_array, integer, simple
-from ..replication.leadership import HELLO_CHANNEL
+from ..replication.restart_guard import HELLO_CHANNEL
 from ..sentinel.core.hosts import parse_ip
 from ..sentinel.core.instances import DataServer, Instance, Vote
 from ..sentinel.core.messages import EPOCH_MAX, Address

@@ -14,7 +14,7 @@ from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.quoting import quote_if_needed, split_args
 from .kinds import Directive, quote_text
-from .text import hide_from_redis, strip_line
+from .text import strip_line
 
 if TYPE_CHECKING:
     from .config import Config
@@ -97,7 +97,7 @@ def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, ever
     file.put(_USER, [(line.decode("utf-8", "surrogateescape"), True) for line in users], everything)
     options: dict[str, list[tuple[str, bool]]] = {name: [] for name in file.positions if name.startswith(_SENTINEL)}
     for each in config.sentinel_lines:
-        options.setdefault(_SENTINEL + each.option, []).append((hide_from_redis(str(each)), True))
+        options.setdefault(_SENTINEL + each.option, []).append((str(each), True))
     for name, lines in options.items():
         file.put(name, lines, everything)
     write_atomically(path, [file.content()])

@@ -58,10 +58,5 @@ def argv_to_lines(args: Sequence[str]) -> tuple[list[bytes], bool]:
     return [bytes(line) for line in lines], from_stdin
 
 
-def hide_from_redis(line: str) -> str:
-    """Turn a line of sentinel.conf that Redis would reject into a comment, which `strip_line` undoes."""
-    return f"#{line}" if line.startswith("sentinel floor ") else line
-
-
 def strip_line(raw: bytes) -> bytes:
-    return (raw[1:] if raw.startswith(b"#sentinel floor ") else raw).strip(b" \t\r\n")
+    return raw.strip(b" \t\r\n")

@@ -36,7 +36,7 @@ class Admission(IntEnum):
     READ_ONLY = auto()  # READONLY
     STALE_REPLICA = auto()  # MASTERDOWN
     DAMAGED = auto()  # MASTERDOWN
-    UNCONFIRMED_PRIMARY = auto()  # LOADING, MASTERDOWN, READONLY, or BEHIND for PING
+    BEHIND = auto()  # MASTERDOWN, or BEHIND for PING
     LOADING = auto()  # LOADING
     ASYNC_LOADING = auto()  # LOADING
     SYNC_HALTED = auto()  # CLUSTERDOWN
@@ -53,7 +53,7 @@ WRITE_ERRORS = {
     Admission.MIN_REPLICAS: "NOREPLICAS",
     Admission.MIN_SYNC_REPLICAS: "NOREPLICAS",
     Admission.DAMAGED: "MASTERDOWN",
-    Admission.UNCONFIRMED_PRIMARY: "MASTERDOWN",
+    Admission.BEHIND: "MASTERDOWN",
     Admission.SYNC_HALTED: "CLUSTERDOWN",
 }
 """The checks that reject a primary's writes until something is repaired, with their error codes."""

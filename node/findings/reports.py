@@ -27,6 +27,9 @@ def examine_node(name: str, info: Info, *, has_slots: bool, is_replica: bool) ->
             Kind.SET_ASIDE_FAILED,
             f"{name} may have writes that no other node has, and does not sync until it has saved them: {error}",
         )
+    elif "sync_conflict" in info:
+        conflict = describe_sync_conflict(info["master_host"], int(info["master_port"]))
+        yield Finding(Kind.REPLICA_LINK_DOWN, f"replica {name} {conflict}")
     elif info.get("master_link_status", "down" if is_replica else "up") != "up":
         yield Finding(Kind.REPLICA_LINK_DOWN, f"replica {name} is not in sync with its primary")
     if errors := int(info.get("internal_errors", 0)):
@@ -44,6 +47,15 @@ def examine_node(name: str, info: Info, *, has_slots: bool, is_replica: bool) ->
     yield from _examine_certificates(name, info)
     if info.get("cluster_durability") == "sync":
         yield from _examine_sync_mode(name, info)
+
+
+def describe_sync_conflict(host: str, port: int) -> str:
+    """Return the end of a sentence about a replica that does not copy its primary at this address."""
+    return (
+        f"keeps its data, because its primary {host}:{port} has restarted with less. If Sentinel does not fail over, "
+        f"choose a copy. To keep the primary's, run `REPLICAOF {host} {port}` on the replica. To keep the replica's, "
+        "run `REPLICAOF NO ONE` on the replica, and then REPLICAOF with the replica's address on the primary"
+    )
 
 
 def _examine_copy(name: str, info: Info, *, has_slots: bool) -> Iterator[Finding]:

@@ -10,7 +10,6 @@ from ..host.system import HOST
 
 ID_LENGTH = 40
 NO_ID = "0" * ID_LENGTH
-PARENT_AUX = b"pyredis-repl-parent"
 
 
 class Identity:
@@ -47,10 +46,6 @@ class Identity:
         self.second_offset = offset + 1
         self.replid = replid
         return True
-
-    def to_aux(self) -> dict[bytes, bytes]:
-        """Return the previous ID and `second_offset` as an AUX field."""
-        return {PARENT_AUX: f"{self.replid2} {self.second_offset}".encode()} if self.second_offset > 0 else {}
 
     def shares_history(self, replid: str, offset: int) -> bool:
         """Return whether a replica that asks for `offset` under `replid` shares this node's history."""

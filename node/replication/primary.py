@@ -20,6 +20,7 @@ from ..protocol.reply import NO_REPLY
 from ..storage.journal.backlog import Backlog
 from .full_sync import FullSync
 from .identity import ID_LENGTH
+from .lineage import Cause, encode_branches
 from .replica_link import ReplicaLink, SyncState
 
 if TYPE_CHECKING:
@@ -174,15 +175,16 @@ class PrimarySide:
             return NO_REPLY
         if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
-        position = None if replid == self.identity.replid else link.position
-        if position and not position.epoch and replid == self.identity.replid2:
-            position = position._replace(offset=offset - 1)  # It has the history that this node has loaded.
-        self._replication.leadership.admit_replica(link.address, position)
+        guard, lineage = self._replication.guard, self._replication.lineage
+        is_redis = link.listening_port and not link.run_id and replid != self.identity.replid
+        claim = guard.infer_claim(lineage, replid, offset - 1) if is_redis else link.claim
+        guard.admit_replica(lineage, link.address, claim)
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):
             self._enter(link)
             reply = f"+CONTINUE {self.identity.replid}" if link.accepts_psync2 else "+CONTINUE"
-            client.out += reply.encode() + b"\r\n"
+            branches = encode_branches(self._replication.branches) if link.run_id else b""
+            client.out += b" ".join([reply.encode(), branches]).rstrip() + b"\r\n"
             link.resume(offset, self._clock.monotonic_ms)
             link.push(backlog)
             self.partial_syncs += 1
@@ -212,6 +214,7 @@ class PrimarySide:
         self.full_syncs[reason] += 1
         if self.backlog is None:
             self.identity.renew()
+            self._replication.start_branch(Cause.START)
             self._journal.database = -1
             self.open_backlog()
             if self._config.cluster_enabled and not self._journal.offset:

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 import trio
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.gossip.model.position import Position
 from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ..execution.dispatch.replay import PartialTransactionError, Replayer, ReplayError
 from ..execution.pausing import PausePurpose
+from ..findings.reports import describe_sync_conflict
 from ..host.logging import user_data
 from ..host.system import HOST
 from ..networking.link import Link, LinkError
@@ -28,6 +28,8 @@ from ..protocol.errors import CommandError, is_internal_error, is_missing_depend
 from ..protocol.parser import RequestParser
 from ..scripting.functions import Policy
 from .identity import ID_LENGTH
+from .lineage import Cause, Conflict, parse_branches
+from .restart_guard import Claim
 from .transfer import Transfer, TransferError
 
 if TYPE_CHECKING:
@@ -35,7 +37,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
-LINE_MAX_BYTES = 1024
+LINE_MAX_BYTES = 4096
 OFFSET_DIGITS_MAX = 19
 RETRY_INTERVAL_MS = 250
 SNAPSHOT_RETRY_MAX_MS = 8_000
@@ -53,8 +55,6 @@ SAVING = b"SAVING"
 NEW_SAVE = b"NEWSAVE"
 """Follows SAVING if the replica has started a snapshot since its previous ACK."""
 
-POSITION = b"position:"
-"""Followed by its position, the capability of a replica that Sentinel monitors. Redis ignores unknown ones."""
 RUN_ID = b"run-id:"
 """Followed by the ID of a replica's process, the capability by which its primary counts it only once."""
 LACKS = b"lacks:"
@@ -92,8 +92,8 @@ _TRANSITIONS = Transitions(
         LinkState.CONNECTED: {LinkState.DOWN},
     }
 )
-_NOT_ALLOWED = ("NOAUTH", "NOPERM", "ERR operation not permitted")
-"""Authentication and permission errors, which do not end the handshake if PING gets them."""
+_HARMLESS_ERRORS = ("NOAUTH", "NOPERM", "ERR operation not permitted", Conflict.BEHIND)
+"""The errors that do not end the handshake if PING gets them."""
 _DISCONNECT_MESSAGES = {
     DisconnectReason.UNREACHABLE: "Unable to connect to MASTER",
     DisconnectReason.AUTH_FAILED: "Unable to AUTH to MASTER",
@@ -137,15 +137,27 @@ class PrimaryLink(Owner):
         self._last_ack_ms = 0
         self._has_reported_saving = False
         self._reported_saves = replication.persistence.saves
-        self.is_operators_choice = False
-        """Whether an operator has chosen this primary, and so wants its data even if that is older."""
-        self._has_synced = False
+        self.conflict: Conflict | None = None
+        """Set if the last attempt to sync has ended because this replica has later data."""
+        self._is_overruled = self._is_redirected = self._is_stray = False
         self._unapplied = bytearray()
         """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
         """The part of the stream that arrived during CLIENT PAUSE."""
         self._resume_ms = 0
         """If not 0, the time until which reading is suspended for `key-load-delay`."""
+
+    # Who has chosen this primary. That counts until the next sync.
+
+    def give_up_data(self) -> None:
+        """Accept the primary's data, even if it is older."""
+        self._is_overruled = True
+
+    def on_sentinels_order(self, *, was_primary: bool) -> None:
+        """Give up the writes of a stray primary, but no others: Sentinel may not know that its own has restarted."""
+        # 1. A stops. 2. B is promoted by hand, and takes a write. 3. A returns. B's write is not later data.
+        promotions = [each.cause for each in self._replication.lineage.branches if each.cause is not Cause.START]
+        self._is_redirected, self._is_stray = True, was_primary or promotions[-1:] == [Cause.MANUAL]
 
     # Connecting
 
@@ -166,10 +178,17 @@ class PrimaryLink(Owner):
             log.info("MASTER <-> REPLICA sync started: %s:%d", self.host, self.port)
             self.state = _TRANSITIONS.move(self.state, LinkState.HANDSHAKE)
             # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
-            for command, request in [(each, link.send(each)) for each in self._list_introductions()]:
+            claim, is_redis = self._make_claim(), False
+            for command, request in [(each, link.send(each)) for each in self._list_introductions(claim)]:
                 [reply] = await link.receive(request)
+                is_redis |= command[1:2] == [b"claim"] and isinstance(reply, ResponseError)
                 if isinstance(reply, ResponseError) and (reason := self._explain_rejection(command, reply.message)):
                     self.disconnect(reason)
+                    return
+            if claim and is_redis and isinstance(info := await link.call(b"INFO"), bytes):
+                text = info.decode(errors="replace")
+                if conflict := claim.find_conflict_with_redis(text, is_promoted=self._is_redirected):
+                    self._keep_data(conflict)
                     return
             link.hand_over(self)
         except LinkError as error:
@@ -179,7 +198,7 @@ class PrimaryLink(Owner):
         failover_option = [b"FAILOVER"] if self._replication.role_swap.is_in_progress else []
         self._send([b"PSYNC", replid.encode(), b"%d" % offset, *failover_option])
 
-    def _list_introductions(self) -> Iterator[list[bytes]]:
+    def _list_introductions(self, claim: Claim | None) -> Iterator[list[bytes]]:
         config, run_id = self._config, self._replication.hooks.run_id
         yield [b"PING"]
         if self.node_id:
@@ -191,33 +210,34 @@ class PrimaryLink(Owner):
         if config.replica_announce_ip:
             yield [b"REPLCONF", b"ip-address", config.replica_announce_ip.encode()]
         yield [b"REPLCONF", b"version", VALKEY_VERSION]
-        if (position := self._find_claim()) is not None:
-            yield [b"REPLCONF", b"capa", POSITION + str(position).encode()]
+        if claim:
+            yield [b"REPLCONF", b"claim", claim.encode()]
         for module in self._replication.hooks.find_unusable_modules():
             yield [b"REPLCONF", b"capa", LACKS + module.encode()]
         yield [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", RUN_ID + run_id.encode()]
 
-    def _find_claim(self) -> Position | None:
-        """Return the position that the primary should have reached, if Sentinel could promote this node instead."""
-        leadership = self._replication.leadership
-        if self.is_operators_choice or not self._config.replica_priority or not leadership.is_monitored:
+    def _make_claim(self) -> Claim | None:
+        if self._is_overruled or not self._journal.offset or not self._replication.guard.is_monitored:
             return None
-        if self._has_synced or leadership.has_epoch:
-            return leadership.position
-        # The offset may count the abandoned writes of a former primary, so it outranks only an empty copy.
-        return Position(0, 0, min(1, self._journal.offset))
+        return Claim(self._replication.lineage, self._is_stray, can_lead=bool(self._config.replica_priority))
+
+    def _keep_data(self, conflict: Conflict) -> None:
+        if conflict is not self.conflict:
+            log.warning("This replica %s.", describe_sync_conflict(self.host, self.port))
+        self.disconnect("")
+        self.conflict = conflict
 
     def _explain_rejection(self, command: list[bytes], error: str) -> str:
         """Return why an error reply ends the handshake, or "" if it does not."""
         match command:
-            case [b"PING"] if not error.startswith(_NOT_ALLOWED):  # A user who may not PING may still PSYNC.
+            case [b"PING"] if not error.startswith(_HARMLESS_ERRORS):  # A user who may not PING may still PSYNC.
                 return f"Error reply to PING from master: '-{error}'"
             case [b"REPLCONF", b"cluster-node-id", _]:
                 # Another node, possibly an empty one, may have taken this address. It must not overwrite the data.
                 return f"The node at {self.host}:{self.port} is not our master: -{error}"
             case [b"REPLCONF", b"cluster-replica", _]:
                 return f"MASTER cannot be replicated now: -{error}"
-            case [b"REPLCONF", option, *_] if option != b"version":  # Redis rejects that one.
+            case [b"REPLCONF", option, *_] if option not in (b"version", b"claim"):  # Redis rejects those.
                 log.info("(Non critical) Master does not understand REPLCONF: -%s", error)
         return ""
 
@@ -283,13 +303,18 @@ class PrimaryLink(Owner):
         replication = self._replication
         if not replication.role_swap.on_psync_reply(accepted=words[0] in ("+FULLRESYNC", "+CONTINUE")):
             return False
+        if words[0][1:] in Conflict.__members__:
+            self._keep_data(Conflict(words[0][1:]))
+            return False
+        self.conflict = None
         if words[0] == "+FULLRESYNC" and len(words) == 3 and len(words[1]) == ID_LENGTH and words[2].isdecimal():
             log.info("Full resync from master: %s:%s", words[1], words[2])
             self._begin_transfer(words[1], int(words[2][:OFFSET_DIGITS_MAX]))
             return True
         if words[0] == "+CONTINUE":
             log.info("Successful partial resynchronization with master.")
-            replication.on_partial_sync(words[1] if len(words) > 1 and len(words[1]) == ID_LENGTH else None)
+            replid = words[1] if len(words) > 1 and len(words[1]) == ID_LENGTH else None
+            replication.on_partial_sync(replid, parse_branches(line.split()[-1]))
             self._go_online()
             return True
         if line.startswith((b"-NOMASTERLINK", b"-LOADING")):
@@ -357,8 +382,8 @@ class PrimaryLink(Owner):
 
     def _go_online(self) -> None:
         self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTED)
-        self.is_operators_choice = False
-        self._has_synced = self._replication.has_synced = True
+        self._is_overruled = self._is_redirected = self._is_stray = False
+        self._replication.has_synced = True
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()
         self._replication.clients[self.client.id] = self.client
@@ -466,7 +491,7 @@ class PrimaryLink(Owner):
 
     def disconnect(self, reason: str) -> None:
         """Close the connection and keep the data. `cron` reconnects."""
-        was_up = self.state is LinkState.CONNECTED
+        was_up, self.conflict = self.state is LinkState.CONNECTED, None
         self.close()
         if reason:
             log.warning("MASTER link: %s", reason)

@@ -11,11 +11,11 @@ import enum
 import socket
 from collections.abc import Hashable
 
-from pyredis_cluster.gossip.model.position import Position
 from pyredis_cluster.gossip.model.transitions import Transitions
 
 from ..execution.client import CLIENT_REPLICA, Client
 from ..storage.journal.backlog import Backlog
+from .restart_guard import Claim
 
 SNAPSHOT_OUTPUT_HIGH_BYTES = 1 << 20
 """Reading the snapshot stops while a replica's output buffer is larger than this."""
@@ -64,6 +64,7 @@ class ReplicaLink:
         "ack_time_ms",
         "announced_ip",
         "answers_psync",
+        "claim",
         "client",
         "has_acknowledged",
         "incarnation",
@@ -71,7 +72,6 @@ class ReplicaLink:
         "listening_port",
         "next_offset",
         "node_id",
-        "position",
         "run_id",
         "snapshot_only",
         "snapshot_parts",
@@ -94,8 +94,7 @@ class ReplicaLink:
         """Identifies the process of a pyredis-cluster replica."""
         self.listening_port = 0
         self.announced_ip = b""
-        self.position: Position | None = None
-        """Set if Sentinel could promote the replica."""
+        self.claim: Claim | None = None
         self.accepts_eof = False
         self.accepts_psync2 = False
         self.answers_psync = False

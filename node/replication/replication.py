@@ -27,10 +27,11 @@ from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError, LoadingError
 from .identity import Identity
-from .leadership import Leadership, LeaderState
+from .lineage import BRANCHES_MAX, LINEAGE_AUX, Branch, Branches, Cause, Lineage, encode_branches, parse_branches
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
+from .restart_guard import RestartGuard
 from .role_swap import RoleSwap
 from .transfer import Transfer
 
@@ -43,6 +44,8 @@ DAMAGED = CommandError(
     "`pyredis-cluster inspect --repair` on its directory.",
     "MASTERDOWN",
 )
+_SENTINEL_SHARD_ID = "0" * 40
+"""In the data files of 0.3.0, the only sign that Sentinel monitors a replica."""
 _LOADING = LoadingError()
 _DEMOTED = CommandError(
     "force unblock from blocking operation, instance state changed (master -> replica?)", "UNBLOCKED"
@@ -117,7 +120,9 @@ class Replication:
         self.on_replica_lost: list[Callable[[], None]] = []
         """Called in the next event-loop iteration after a replica's connection has closed."""
         self.role_swap = RoleSwap(self)
-        self.leadership = Leadership(self.context, self.pubsub, self.primary.open_backlog)
+        self.guard = RestartGuard(self.context, self.pubsub)
+        self.branches: Branches = ()
+        """Empty in a cluster. On a replica these are its primary's, so it may not have reached the last ones yet."""
         self.set_aside = SetAsideFiles(self.persistence)
         self.has_synced = False
         """Whether this process has ever been in sync with a primary."""
@@ -140,6 +145,21 @@ class Replication:
     def offset(self) -> int:
         """The replication offset, in bytes of the stream."""
         return self._journal.offset
+
+    @property
+    def lineage(self) -> Lineage:
+        return Lineage(tuple(each for each in self.branches if each.offset <= self.offset), self.offset)
+
+    def _set_branches(self, branches: Branches) -> None:
+        self.branches = () if self._config.cluster_enabled else branches[-BRANCHES_MAX:]
+
+    def start_branch(self, cause: Cause) -> None:
+        """Record that the current replication ID begins here."""
+        branch = Branch.of(self.identity.replid, self.offset, cause, self.context.clock.real_unix_ms // 1000)
+        self._set_branches((*self.lineage.branches, branch))
+
+    def snapshot_aux(self) -> dict[bytes, bytes]:
+        return {LINEAGE_AUX: encode_branches(self.branches)} if self.snapshot_id else {}
 
     @property
     def async_loading(self) -> bool:
@@ -173,15 +193,21 @@ class Replication:
         """The replication ID for an RDB file, or "" if the offset does not advance."""
         return self.identity.replid if self.link is not None or self.primary.backlog is not None else ""
 
+    @property
+    def has_shared_history(self) -> bool:
+        """Whether another server may have some of this history."""
+        return self.link is not None or self.primary.has_had_replicas or self.identity.second_offset > 0
+
     def history(self) -> bytes:
-        """Return the replication ID for the AOF, or b"" if no partial sync could make use of it."""
-        is_shared = self.link is not None or self.primary.has_had_replicas or self.identity.second_offset > 0
-        return self.identity.replid.encode() if self.has_position or is_shared else b""
+        """Return the replication ID and the branches for the AOF, or b"" if no replica could make use of them."""
+        if not (self.has_shared_history or self.has_position):
+            return b""
+        return b" ".join([self.identity.replid.encode(), encode_branches(self.branches)]).rstrip()
 
     @property
     def has_position(self) -> bool:
         """Whether a recovery will compare this node's offset, which must then advance even without replicas."""
-        return self._config.cluster_enabled or self.leadership.has_epoch
+        return self._config.cluster_enabled or self.guard.is_monitored
 
     def set_synchronous(self, is_synchronous: bool, incarnation: int) -> None:
         """Switch the durability mode. A replica reconnects if the incarnation that it has announced has changed."""
@@ -217,7 +243,7 @@ class Replication:
         self._journal.set_frozen(True)
         self.link = PrimaryLink(self, host, port, node_id)
         self._state.is_replica = True
-        self.leadership.on_role_assigned()
+        self.guard.on_role_assigned()
         self.link.down_since_ms = down_since_ms
         # After a partial sync, the stream continues in the selected database.
         self.link.client.db = database
@@ -231,14 +257,21 @@ class Replication:
         if connect and self._data_loaded:
             self.link.connect()
 
-    def promote(self) -> None:
-        """Become a primary, unless this node already is one."""
+    def promote(self, cause: Cause = Cause.FAILOVER) -> None:
+        """Become a primary whose data has been chosen, so that replicas with later data give that up."""
+        # 1. All servers crash. 2. Redis's Sentinel promotes an empty replica. The others must not copy it.
+        if cause is Cause.FAILOVER and not self.offset:
+            cause = Cause.START
         if self.link is not None:
-            self._leave_primary(self.link)
-        if self.leadership.state is not LeaderState.LEADING:
-            self.leadership.on_role_assigned()
+            self._leave_primary(self.link, cause)
+        elif self.lineage.restarts:
+            self.branches = (*self.branches[:-1], self.branches[-1]._replace(cause=cause))
+            if self.guard.is_monitored:
+                self.primary.open_backlog()
+                self.primary.disconnect_all("the replicas have to learn that this master was chosen")
+        self.guard.on_role_assigned()
 
-    def _leave_primary(self, link: PrimaryLink) -> None:
+    def _leave_primary(self, link: PrimaryLink, cause: Cause) -> None:
         link.close()
         self.link = None
         self._state.is_replica = False
@@ -248,6 +281,7 @@ class Replication:
         self.hooks.on_role_change()
         self.record_origin(self.identity.replid)
         self.identity.shift(self.offset)
+        self.start_branch(cause)
         self._journal.set_frozen(False)
         self._journal.database = -1
         self.primary.disconnect_all("this node became a primary")
@@ -275,11 +309,14 @@ class Replication:
 
     def on_data_loaded(self) -> None:
         self._data_loaded = True
+        if self._journal.epoch.shard_id == _SENTINEL_SHARD_ID:
+            self._journal.epoch.clear()
+            if self.link is not None:
+                self.guard.mark_monitored()
         if self.link is None:
-            if not self._config.cluster_enabled:
-                offset = max(0, self.identity.second_offset - 1)
-                has_keys = any(map(len, self.context.keyspace.databases))
-                self.leadership.on_restart(None if has_keys and not offset else offset)
+            if not self.branches:
+                self.start_branch(Cause.START)
+            self.guard.on_start()
             self._accept_partial_transaction()
             if self._journal.has_local_writes:  # Other replicas of the same history lack them.
                 self._journal.has_local_writes = False
@@ -293,10 +330,11 @@ class Replication:
     def record_origin(self, replid: str) -> None:
         self._origin = _Origin(replid, self.offset, self.context.keyspace.dirty)
 
-    def restore(self, replid: str, offset: int, stream_database: int) -> None:
+    def restore(self, replid: str, offset: int, stream_database: int, branches: bytes = b"") -> None:
         """Restore the replication state that was saved with the loaded dataset."""
         self._journal.offset = offset
         self.record_origin(replid)
+        self._set_branches(parse_branches(branches) or (Branch.of(replid),))
         if self.link is not None:
             self.identity.replid = replid
             self.link.client.select(stream_database)
@@ -305,6 +343,7 @@ class Replication:
             self._journal.epoch.end(offset)
             self.identity.replid2 = replid
             self.identity.second_offset = offset + 1
+            self.start_branch(Cause.START)
             self.primary.open_backlog()
 
     # Callbacks from the link
@@ -315,19 +354,21 @@ class Replication:
             return "?", -1
         return self.identity.replid, self.offset + 1
 
-    def on_partial_sync(self, replid: str | None) -> None:
-        """Handle +CONTINUE, which may carry a new replication ID."""
+    def on_partial_sync(self, replid: str | None, branches: Branches) -> None:
+        """Handle +CONTINUE, which may carry a new replication ID and the primary's branches."""
         self.primary.open_backlog()
         if replid is not None and self.identity.adopt(replid, self.offset):
             log.info("Master replication ID changed to %s", replid)
             self.primary.disconnect_all("the replication ID changed")
+            self.start_branch(Cause.FAILOVER)
+        self._set_branches(branches or self.branches)
 
     def set_aside_if_overridden(self, transfer: Transfer) -> bool:
         """Save the data if the snapshot may erase its last copy. Return False while that goes on. Raises OSError."""
         self._set_damaged_files_aside()
         if self.hooks.shard:
             return self.hooks.shard.set_aside_if_overridden(transfer.aux)
-        # Redis grants no epochs, so outside a cluster the replication IDs are the timelines.
+        # Outside a cluster, the replication IDs are the timelines.
         own, origin = (self.identity.replid, self.offset), self._origin
         is_unchanged = origin is not None and origin.dirty == self.context.keyspace.dirty
         if transfer.includes(*own) or (origin and is_unchanged and transfer.includes(origin.replid, origin.offset)):
@@ -359,6 +400,7 @@ class Replication:
         self.identity.replid = transfer.replid
         self.identity.clear_secondary()
         self._journal.offset = transfer.offset
+        self._set_branches(transfer.lineage.branches)
         self.primary.disconnect_all("the data set was replaced")
         self.primary.restart_backlog()
         if self.link is not None:
@@ -444,8 +486,6 @@ class Replication:
 
     def cron(self) -> None:
         """Run the periodic work of both roles."""
-        if not self.blocking.pauses.is_offset_final:
-            self.leadership.cron([link.address for link in self.primary.links.values() if link.in_sync])
         if self.link is not None:
             self.link.cron()
         self.role_swap.check()

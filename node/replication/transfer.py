@@ -10,12 +10,12 @@ import logging
 from ..config.config import Config
 from ..persistence.rdb.load import load_entries
 from ..persistence.rdb.reader import SnapshotReader
-from ..protocol.arguments.numbers import integer_or_none
 from ..storage.codecs.errors import RdbFormatError
 from ..storage.journal.journal import Journal
 from ..storage.keyspace import metadata
 from ..storage.keyspace.keyspace import Keyspace
-from .identity import ID_LENGTH, PARENT_AUX
+from .identity import ID_LENGTH
+from .lineage import LINEAGE_AUX, Branch, Lineage, parse_branches
 
 log = logging.getLogger("pyredis")
 
@@ -65,11 +65,13 @@ class Transfer:
         index = int(digits) if digits.isdigit() and len(digits) <= DATABASE_DIGITS_MAX else 0
         return index if index < self._database_count else 0
 
+    @property
+    def lineage(self) -> Lineage:
+        return Lineage(parse_branches(self.aux.get(LINEAGE_AUX, b"")) or (Branch.of(self.replid),), self.offset)
+
     def includes(self, replid: str, offset: int) -> bool:
         """Return whether the snapshot is known to have the writes of a history up to `offset`."""
-        parent, _, left_at = self.aux.get(PARENT_AUX, b"").partition(b" ")
-        is_inherited = parent == replid.encode() and offset < (integer_or_none(left_at) or 0)
-        return is_inherited or (replid == self.replid and offset <= self.offset)
+        return self.lineage.includes(replid, offset) or (replid == self.replid and offset <= self.offset)
 
     def feed(self, data: bytes) -> bytes | None:
         """Load more data, and return `rest`. Raises TransferError."""

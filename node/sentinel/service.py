@@ -73,15 +73,16 @@ class SentinelService:
             for option, value in monitor.group.settings.texts().items():
                 if problem := find_script_problem(option, value):
                     raise ConfigFileError(f"{problem}: {value}")
+        self.context.now_ms = self._connector.clock.update()  # A slow start is no reason for TILT.
         if not HOST.access(path, os.W_OK) or not self.save():
             raise ConfigFileError(f"Sentinel config file {path} or its directory is not writable. Exiting...")
         log.info("Sentinel ID is %s", self.context.my_id)
-        self.context.now_ms = self._connector.clock.update()  # A slow start is no reason for TILT.
 
     def save(self) -> bool:
         """Write sentinel.conf durably, and return whether that succeeded."""
         config = self._config
         assert config.path is not None
+        self.advance()
         config.sentinel_lines = conf.dump(self.core)
         try:
             rewrite(config, config.path, () if config.aclfile else self._user_lines())
@@ -90,6 +91,7 @@ class SentinelService:
             self.context.is_saved, self._save_failed_ms = False, self.context.now_ms
         else:
             self.context.is_saved, self._save_failed_ms = True, NEVER
+        self.core.advance(self._connector.clock.update(), has_saved=True)
         return self.context.is_saved
 
     async def run(self) -> None:

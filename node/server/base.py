@@ -243,9 +243,8 @@ class Server(KeyspaceHooks, ABC):
     def _serve_gateway(self, sock: socket.socket | TlsSocket, peer: bytes) -> None:
         self._serve(sock, peer, self.gateway)
 
-    def obey_sentinel(self, client: Client, message: bytes) -> bool:
-        """Act on a message to the hello channel, and return whether it was meant for this server."""
-        return False
+    def on_sentinel_hello(self) -> None:
+        """Note that a Sentinel monitors this server or its primary."""
 
     def forget(self, client: Client) -> None:
         """Release all state of a client whose connection has closed."""

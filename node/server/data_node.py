@@ -371,7 +371,7 @@ class DataNode(Server):
     # SnapshotHooks
 
     def snapshot_aux(self, *, has_all_keys: bool) -> dict[bytes, bytes]:
-        aux = self.replication.identity.to_aux() if self._cluster is None else self._cluster.durability.snapshot_aux()
+        aux = self.replication.snapshot_aux() if self._cluster is None else self._cluster.durability.snapshot_aux()
         if has_all_keys and self.observers.info_fields():  # `restore` must know how much memory the indexes need.
             dataset_bytes = max(0, self.allocated.measure() - self.measure_overhead()["overhead.total"])
             aux |= {DATASET_BYTES_AUX: b"%d" % dataset_bytes, LIBRARY_BYTES_AUX: b"%d" % LibraryMemory.size_bytes}
@@ -405,8 +405,9 @@ class DataNode(Server):
 
     # Clients
 
-    def obey_sentinel(self, client: Client, message: bytes) -> bool:
-        return self.replication.leadership.obey(client, message)
+    def on_sentinel_hello(self) -> None:
+        if not self.state.is_loading:
+            self.replication.guard.mark_monitored()
 
     def on_replica_ack(self) -> None:
         if self._migrations is not None:

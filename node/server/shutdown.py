@@ -198,8 +198,6 @@ class Shutdown:
     def _announce_stop(self, *, is_stopped: bool) -> None:
         if self.cluster is not None:
             self.cluster.set_stopped(is_stopped=is_stopped)
-        elif is_stopped:
-            self.replication.leadership.announce_stop()
 
     def _log_replicas(self) -> None:
         links = [*self.replication.primary.links.values()]

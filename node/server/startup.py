@@ -24,6 +24,7 @@ from ..persistence.lock import FileInUseError
 from ..persistence.rdb.load import FileLoad, log_metadata
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import CommandError, LoadingError
+from ..replication.lineage import LINEAGE_AUX
 from ..replication.replication import Replication
 from ..scripting.functions import Functions, Policy
 from ..storage.codecs.errors import DamageError, LoadError, RdbFormatError
@@ -217,12 +218,12 @@ class Loader:
     def _restore_history(self, load: FileLoad | AofLoad) -> None:
         """Restore the replication ID and offset from the loaded file, which allows partial resynchronization."""
         aux = load.aux
-        replid = aux.get(b"repl-id", b"")
+        replid, _, branches = aux.get(b"repl-id", b"").partition(b" ")  # The AOF has `Replication.history` there.
         offset = aux.get(b"repl-offset", b"")
         database = aux.get(b"repl-stream-db", b"0")
         in_range = database.isdigit() and int(database) < len(self.context.keyspace.databases)
         if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
-            self.replication.restore(replid.decode(), int(offset), int(database))
+            self.replication.restore(replid.decode(), int(offset), int(database), branches or aux.get(LINEAGE_AUX, b""))
             self._journal_expired(load)
 
     def _journal_expired(self, load: FileLoad | AofLoad) -> None:

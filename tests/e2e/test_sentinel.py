@@ -121,10 +121,11 @@ def test_command_line_manages_a_group(tmp_path: Path) -> None:
         status = json.loads(cli("status", "--json"))
         assert [node["role"] for node in status["nodes"]] == ["primary", *["replica"] * 2, *["sentinel"] * 3]
         cli("call", "set", "greeting", "hello")
-        assert "needs cluster mode" in cli("check", exit_code=1)
+        assert "mymaster ok" in cli("check")
         assert "is now the primary" in cli("failover", status["primary"])
         cli("kill", status["primary"])
         assert f"{status['primary']} is stopped" in cli("status")
+        cli("check", exit_code=1)
         cli("stop")
         cli("start")
         assert cli("call", "get", "greeting") == "hello\n"

@@ -34,9 +34,11 @@ REDIS, VALKEY, OURS = "redis-8", "valkey-9", None
 class Group:
     """Three servers, and Sentinels that have discovered the replicas and each other."""
 
-    def __init__(self, processes: Processes, server: str, programs: list[str | None]) -> None:
+    def __init__(
+        self, processes: Processes, server: str, programs: list[str | None], first: ServerProcess | None = None
+    ) -> None:
         start = partial(getattr(processes, server), repl_diskless_sync_delay="0")
-        first = start()
+        first = first or start()
         self.servers = [first, *(start(replicaof=f"127.0.0.1 {first.port}") for _ in range(2))]
         text = f"sentinel monitor {NAME} 127.0.0.1 {first.port} 2\nsentinel failover-timeout {NAME} 10000"
         self.sentinels = [processes.sentinel(text, program) for program in programs]
@@ -92,15 +94,21 @@ def test_redis_py_follows_failovers_that_the_first_sentinel_leads(
 
 
 @pytest.mark.requires(REDIS)
-def test_redis_sentinels_replace_our_primary_that_restarts_empty(processes: Processes) -> None:
-    group = Group(processes, "node", [REDIS] * 3)
+@pytest.mark.parametrize(
+    ("primary", "replica", "program"),
+    [("node", "node", REDIS), ("node", "redis_8", REDIS), ("node", "redis_8", OURS), ("redis_8", "node", OURS)],
+)
+def test_primary_that_restarts_empty_is_replaced(
+    processes: Processes, primary: str, replica: str, program: str | None
+) -> None:
+    group = Group(processes, replica, [program] * 3, getattr(processes, primary)(repl_diskless_sync_delay="0"))
     old, *replicas = group.servers
     old.call("SET", "k", "v")
     wait_until(lambda: all(each.call("GET", "k") for each in replicas), "replication")
     old.kill()
     old.is_responding = lambda: True
     old.start()
-    wait_until(lambda: "restarted with less data" in old.log(), "a replica reconnects")
+    wait_until(lambda: any("restarted with less" in each.log() for each in group.servers), "a replica reconnects")
     with impatient(group.sentinels):
         assert group.wait_until_stable().call("GET", "k") == b"v"
 

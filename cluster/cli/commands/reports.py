@@ -106,7 +106,10 @@ def _render_frame(target: Target, hot_keys: bool) -> RenderableType:
 @with_named_target
 def check(operator: Operator, target: Target, with_data: bool) -> None:
     """Check the cluster for problems. Exits with 1 if there are any."""
-    with target.read() as topology, operator.console.status("checking all slots"):
+    if target.has_sentinels and not with_data:
+        operator.console.print(render_group(group := target.read_group()))
+        sys.exit(1 if group.list_problems() else 0)
+    with target.read(allow_standalone=not with_data) as topology, operator.console.status("checking all slots"):
         findings = check_cluster(topology)
         equal, differences = compare_replicas(topology) if with_data else (0, [])
     findings.found += (Finding(Kind.REPLICA_DIFFERS, difference) for difference in differences)

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Sequence
 from functools import partial
 
 from pyredis_cluster.gossip.model.member import COUNTER_MAX
-from pyredis_cluster.gossip.model.position import Position
 
 from ...config.kinds import ConfigError
 from ...config.special import check_address
@@ -18,9 +16,11 @@ from ...protocol.arguments.options import Options, as_given, everything, flag, o
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.quoting import split_args
 from ...protocol.reply import NO_REPLY, OK, array, bulk, integer, simple
-from ...replication.primary_link import LACKS, NEW_SAVE, POSITION, RUN_ID, SAVING, VOLATILE, LinkState
+from ...replication.lineage import Cause
+from ...replication.primary_link import LACKS, NEW_SAVE, RUN_ID, SAVING, VOLATILE, LinkState
 from ...replication.replica_link import SyncState
 from ...replication.replication import DAMAGED
+from ...replication.restart_guard import Claim, parse_claim
 from ...replication.role_swap import SwapState
 from ...server.data_node import DataNode
 from ..components import node_command
@@ -28,7 +28,6 @@ from ..components import node_command
 log = logging.getLogger("pyredis")
 
 _PORT_MAX = 65535
-_POSITION = re.compile(POSITION + rb"(\d{1,19}):(\d{1,19}):(\d{1,19})")
 _ADDRESS_BYTES_MAX = 255
 """Redis: NET_HOST_STR_LEN without the terminating zero."""
 ACK_DIGITS_MAX = 19
@@ -41,21 +40,28 @@ def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     replication = server.replication
     if replication.role_swap.state is not SwapState.NONE:
         raise CommandError("REPLICAOF not allowed while failing over.")
+    is_sentinel = client.name.startswith(b"sentinel-")  # Every Sentinel names its links so.
     if args[1].lower() == b"no" and args[2].lower() == b"one":
         if server.state.is_damaged:
             raise DAMAGED
-        replication.promote()
+        replication.promote(Cause.FAILOVER if is_sentinel else Cause.MANUAL)
         return OK
     if client.flags & CLIENT_REPLICA:
         raise CommandError("Command is not valid when client is a replica.")
     port = parse_integer_between(args[2], 0, _PORT_MAX, "Invalid master port")
     host = _parse_host(args[1])
-    link = replication.link
-    if link is not None and (link.host, link.port) == (host, port):
-        return simple(b"OK Already connected to specified master")
+    old_link, has_shared_history = replication.link, replication.has_shared_history
     replication.follow(host, port)
-    if replication.link is not None:
-        replication.link.is_operators_choice = not client.name.startswith(b"sentinel-")  # Every Sentinel's links do.
+    link = replication.link
+    assert link is not None
+    if link is old_link:
+        if link.conflict and not is_sentinel:
+            link.give_up_data()
+        return simple(b"OK Already connected to specified master")
+    if is_sentinel and has_shared_history:
+        link.on_sentinels_order(was_primary=old_link is None)
+    else:
+        link.give_up_data()
     return OK
 
 
@@ -219,6 +225,7 @@ class _ReplconfOptions(Options):
     snapshot_only: int | None = option("RDB-ONLY", partial(parse_integer_between, low=0, high=1), None)
     snapshot_parts: frozenset[bytes] | None = option("RDB-FILTER-ONLY", _parse_rdb_filter, None)
     version: bytes | None = option("VERSION", bytes, None)
+    claim: Claim | None = option("CLAIM", parse_claim, None)
     node_id: bytes | None = option("CLUSTER-NODE-ID", bytes, None)
     """The node ID that a cluster replica expects its primary to have."""
     introduction: tuple[str, int, int] | None = option("CLUSTER-REPLICA", _parse_introduction, None)
@@ -268,8 +275,7 @@ def replconf(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     link.accepts_eof |= b"eof" in options.capabilities
     link.accepts_psync2 |= b"psync2" in options.capabilities
     link.run_id = next((each for each in options.capabilities if each.startswith(RUN_ID)), link.run_id)
-    for found in filter(None, map(_POSITION.fullmatch, options.capabilities)):
-        link.position = Position(*map(int, found.groups()))
+    link.claim = options.claim or link.claim
     for name in (loaded.module.name for loaded in server.modules):
         if LACKS + name.lower().encode() in options.capabilities and name not in server.modules.find_unusable():
             link.unusable_modules.add(name)

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from typing import Final
-
-from pyredis_cluster.gossip.model.position import parse_position
 
 from ...config.config import SentinelLine, file_error
 from ...config.kinds import ConfigError, parse_integer
@@ -52,9 +49,6 @@ def _load_line(sentinel: Sentinel, option: str, args: Sequence[str]) -> None:
             context.settings.set(option, value)
         case "monitor", name, host, port, quorum:
             sentinel.add_monitor(name, _parse_address(context, host, port), _parse_number(quorum))
-        case "floor", name, position:
-            with suppress(KeyError, ValueError):  # To Redis it is a comment, which may outlast its group.
-                sentinel.monitors[name].group.floor = parse_position(position)
         case _, name, _, *_ if option != "monitor":
             if name not in sentinel.monitors:
                 raise ConfigError("No such master with specified name.")
@@ -121,8 +115,6 @@ def _dump_group(context: Context, monitor: Monitor) -> Iterator[tuple[object, ..
     yield from (option for option in group.settings.changed_texts().items() if option[0] != "quorum")
     yield from (("rename-command", *names) for names in group.settings.renamed_commands.items())
     yield "config-epoch", group.config_epoch
-    if group.floor.epoch:
-        yield "floor", group.floor
     yield "leader-epoch", monitor.election.vote.epoch
     yield from (("known-replica", *address_of(node)) for node in group.replicas)
     yield from (("known-sentinel", *address_of(peer), peer.id) for peer in group.peers.values())

@@ -53,7 +53,9 @@ class Election:
 
     @property
     def timeout_ms(self) -> int:
-        return min(self._context.timing.election_timeout_ms, self._group.settings.failover_timeout_ms)
+        return min(
+            self._group.stretch(self._context.timing.election_timeout_ms), self._group.settings.failover_timeout_ms
+        )
 
     @property
     def can_stand(self) -> bool:
@@ -88,7 +90,7 @@ class Election:
         context, group = self._context, self._group
         period_ms, is_down = context.timing.ask_period_ms, group.primary.is_down
         for peer in group.peers.values():
-            if not is_down or context.age_ms(peer.answered_ms) > ANSWER_LIFETIME_PERIODS * period_ms:
+            if not is_down or context.age_ms(peer.answered_ms) > group.stretch(ANSWER_LIFETIME_PERIODS * period_ms):
                 peer.sees_primary_down = False
             if is_down and context.age_ms(peer.asked_ms) >= period_ms:
                 self._ask(peer, Vote("*", context.current_epoch))
@@ -99,8 +101,10 @@ class Election:
         elif agreeing < group.settings.quorum and self.is_odown:
             self.odown_since_ms = None
             group.notify("-odown", group.primary)
-        has_returned = not is_down or group.primary.report.is_recovering
-        if has_returned and group.primary.replied_ms > self._attempt_ms + context.timing.election_timeout_ms:
+        has_returned = not is_down or group.is_primary_behind
+        if has_returned and group.primary.replied_ms > self._attempt_ms + group.stretch(
+            context.timing.election_timeout_ms
+        ):
             self._attempt_ms = NEVER  # An abandoned attempt must not delay the response to a later failure.
 
     def _ask(self, peer: Peer, request: Vote) -> None:

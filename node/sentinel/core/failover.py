@@ -14,17 +14,20 @@ from typing import Final, NoReturn, TypeVar
 
 from pyredis_cluster.gossip.model.transitions import Transitions
 
-from ...replication.leadership import BEHIND
+from ...replication.lineage import Conflict
 from .context import Context
+from .effects import InstanceLink
 from .election import JITTER_MS, Election
 from .group import Group
 from .instances import DataServer
 from .messages import Report, parse_report
-from .selection import REPORTS_TIMEOUT_MS, choose_follower, choose_replacement
+from .selection import choose_follower, choose_replacement
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
 
+REPORTS_TIMEOUT_MS: Final = 2000
+"""How long a choice waits for servers that may be down. On slow machines, `Group.stretch` extends every timeout."""
 HANDOVER_TIMEOUT_MS: Final = 5000
 """How long a planned failover waits for the replica to catch up, while writes are paused."""
 FENCE_PORT: Final = 0
@@ -44,6 +47,10 @@ _TRANSITIONS: Final = Transitions(
 )
 """The stages of a failover. An abort discards the whole `Failover`."""
 _REPLICA_TRANSITIONS: Final = Transitions({"": {SENT}, SENT: {IN_PROGRESS, DONE}, IN_PROGRESS: {DONE}, DONE: ()})
+
+
+def is_fenced(node: DataServer) -> bool:
+    return node.report.upstream is not None and node.report.upstream.port == FENCE_PORT
 
 
 class _Abort(Exception):
@@ -71,7 +78,7 @@ class Failover:
         self._group = group
         self._election = election
         self._old = group.primary
-        self._has_fenced = False
+        self._fenced_link: InstanceLink | None = None
         self._steps = self._run()
 
     def step(self) -> bool:
@@ -89,8 +96,14 @@ class Failover:
     def roll_back(self) -> None:
         """Let the old primary take writes again, unless it has been replaced."""
         self._unpause()
-        if self._has_fenced and self._old is self._group.primary:
-            self._old.reconfigure(self._old)
+        # 1. A is fenced. 2. A restarts empty. Promoting it now would tell the replicas to copy it.
+        old = self._old
+        if (
+            self._fenced_link
+            and old is self._group.primary
+            and (self._fenced_link.is_open or (old.is_fresh and is_fenced(old)))
+        ):
+            old.reconfigure(old)
 
     def _run(self) -> Steps[None]:
         epoch = yield from self._win_election()
@@ -102,22 +115,28 @@ class Failover:
             yield from self._hand_over(new)
         else:
             new = self._select(choose_replacement(self._group, self._context.now_ms, is_forced=self.is_forced))
-        may_be_restarting = self._may_be_restarting()
+        has_exited = self._old.refused_ms >= self._old.replied_ms and not (
+            self._old.is_fresh or self._fenced_link or self.is_forced
+        )
         yield from self._promote(new)
-        if may_be_restarting:
+        if has_exited:
             yield from self._confirm_absence(new)
         self._group.notify("+promoted-slave", new)
         self._announce(new, epoch)
         yield from self._reconfigure_replicas(new)
 
-    def _wait(self, timeout_ms: int, condition: Callable[[], object] = lambda: False) -> Steps[bool]:
+    def _wait(self, timeout_ms: int, condition: Callable[[], object]) -> Steps[bool]:
         """Wait for a condition, and return False if the time runs out first."""
         started_ms = self._context.now_ms
         while not condition():
-            if self._context.age_ms(started_ms) >= timeout_ms:
+            if self._context.age_ms(started_ms) >= self._group.stretch(timeout_ms):
                 return False
             yield
         return True
+
+    @property
+    def _reply_timeout_ms(self) -> int:
+        return max(HANDOVER_TIMEOUT_MS, self._group.settings.down_after_ms)
 
     def _enter(self, state: str, node: DataServer) -> None:
         self.state = _TRANSITIONS.move(self.state, state)
@@ -130,13 +149,13 @@ class Failover:
         context, election = self._context, self._election
         # Some clients send SENTINEL FAILOVER to every Sentinel. If the rival succeeds, this attempt is dropped.
         yield from self._wait(election.timeout_ms + JITTER_MS, lambda: not election.has_rival)
-        deadline_ms = context.now_ms + election.timeout_ms
+        deadline_ms = context.now_ms + self._group.settings.failover_timeout_ms
         while context.now_ms < deadline_ms and not election.has_rival and (self.is_manual or election.is_odown):
-            request = election.stand()
-            if not (yield from self._wait(deadline_ms - context.now_ms, lambda: context.is_saved)):
+            request, started_ms = election.stand(), context.now_ms
+            if not (yield from self._wait(election.timeout_ms, lambda: context.is_saved)):
                 break
             election.request_votes(request)
-            yield from self._wait(deadline_ms - context.now_ms, partial(election.is_over, request.epoch))
+            yield from self._wait(election.timeout_ms, partial(election.is_over, request.epoch))
             winner = election.winner(request.epoch)
             # As in Redis, an operator can force a failover without a majority.
             if winner == context.my_id or (self.is_manual and election.is_unopposed(request)):
@@ -144,13 +163,16 @@ class Failover:
                 return request.epoch
             if winner is not None or election.usable_voters < election.votes_needed:
                 break
-            yield from self._wait(1 + context.rng.randrange(JITTER_MS))
+            # The votes split again unless one candidate can save its vote and ask the others before they stand.
+            retry_ms = context.now_ms + context.rng.randrange(max(JITTER_MS, 2 * context.age_ms(started_ms)))
+            while context.now_ms <= retry_ms:
+                yield
         raise _Abort("not-elected")
 
     # Selection
 
     def _collect_reports(self) -> Steps[None]:
-        """Wait for the state of all servers that may answer. A restarted primary with the best copy resumes."""
+        """Wait for the state of all servers that may answer."""
         group, old = self._group, self._old
         self._enter("select_slave", old)
         for node in group.nodes:
@@ -159,7 +181,9 @@ class Failover:
             yield from self._wait(REPORTS_TIMEOUT_MS, lambda: old.is_fresh or old.is_refusing)
 
         def is_state_known(node: DataServer) -> bool:
-            is_silent = node.is_down and node.silence_ms > group.settings.down_after_ms and node.ping_status != BEHIND
+            is_silent = (
+                node.is_down and node.silence_ms > group.settings.down_after_ms and node.ping_status != Conflict.BEHIND
+            )
             return node.is_fresh or node.is_refusing or is_silent
 
         def can_decide() -> object:
@@ -167,13 +191,9 @@ class Failover:
                 # 1. An operator asks for a lossless switch. 2. The primary's replies to this Sentinel are held up.
                 # 3. It still acknowledges writes, which a promotion without a handover would lose.
                 return is_state_known(old) and (self.is_forced or not self.is_manual or self._election.is_odown)
-            if not old.report.is_recovering:
-                return True
-            winner = choose_replacement(group, self._context.now_ms, is_forced=self.is_forced and old.report.is_behind)
-            if winner is old and not old.report.is_behind:
-                group.grant_epoch()
-                return False
-            return winner
+            return not group.is_primary_behind or choose_replacement(
+                group, self._context.now_ms, is_forced=self.is_forced
+            )
 
         yield from self._wait(REPORTS_TIMEOUT_MS, lambda: all(map(is_state_known, group.nodes)))
         if not (yield from self._wait(group.settings.failover_timeout_ms, can_decide)):
@@ -183,7 +203,7 @@ class Failover:
         old = self._old
         if old.ping_status == "LOADING" and not self.is_manual:
             return False  # It has been down, and `master-reboot-down-after-period` asks not to wait for it.
-        return old.is_fresh and old.report.is_primary and not old.report.is_recovering
+        return old.is_fresh and old.report.is_primary and not self._group.is_primary_behind
 
     def _select_follower(self) -> Steps[DataServer]:
         """Wait for a replica that is in sync. Just after another failover, there may be none yet."""
@@ -211,7 +231,7 @@ class Failover:
         self._pause()
         fence = ("SLAVEOF", self._context.hosts.numeric(new.address).host, FENCE_PORT)
         final, fenced = yield from self._run_on_primary(fence, ("CLIENT", "KILL", "TYPE", "normal"))
-        self._has_fenced = True
+        self._fenced_link = self._old.link
         if not fenced.is_read_only:
             yield from self._make_read_only()
         yield from self._catch_up(new, final)
@@ -230,8 +250,8 @@ class Failover:
         replies: list[object] = []
         self._old.transact([("INFO", "replication"), *commands, ("INFO", "replication")], replies.append)
         # The commands may run for as long as the link is open, and only the reply tells whether to roll them back.
-        link, timeout_ms = self._old.link, max(HANDOVER_TIMEOUT_MS, self._group.settings.down_after_ms)
-        yield from self._wait(timeout_ms, lambda: replies or not link.is_open)
+        link = self._old.link
+        yield from self._wait(self._reply_timeout_ms, lambda: replies or not link.is_open)
         if not replies:
             raise _Abort("master-timeout")
         match replies[0]:
@@ -250,7 +270,7 @@ class Failover:
 
     def _pause(self) -> None:
         self.paused = self._old
-        self._old.send("CLIENT", "PAUSE", HANDOVER_TIMEOUT_MS, "WRITE")
+        self._old.send("CLIENT", "PAUSE", self._group.stretch(HANDOVER_TIMEOUT_MS), "WRITE")
 
     def _unpause(self) -> None:
         if self.paused is not None:
@@ -264,28 +284,22 @@ class Failover:
         self._enter("send_slaveof_noone", new)
         new.reconfigure(new)
         self._enter("wait_promotion", new)
-        timeout_ms = HANDOVER_TIMEOUT_MS if self._has_fenced else self._group.settings.failover_timeout_ms
+        timeout_ms = self._reply_timeout_ms if self._fenced_link else self._group.settings.failover_timeout_ms
         yield from self._wait(timeout_ms, lambda: new.is_fresh)
         # A server that has restarted may no longer have the data for which it was chosen.
         if not (new.is_fresh and new.report.is_primary and new.report.run_id == run_id):
             raise _Abort("slave-timeout")
 
-    def _may_be_restarting(self) -> bool:
-        """Return whether the old primary's process has ended, and a Sentinel could grant its next one an epoch."""
-        group, old = self._group, self._old
-        has_ended = group.floor.offset or old.refused_ms >= old.replied_ms
-        return bool(has_ended and group.latest_epoch) and not (old.is_fresh or self._has_fenced or self.is_forced)
-
     def _confirm_absence(self, new: DataServer) -> Steps[None]:
-        """Undo the promotion, before the first write, if the old primary has returned meanwhile."""
-        # 1. A stops, and B is selected. 2. A returns, and a Sentinel that has not voted for this one lets it serve.
-        # That Sentinel asks B after A's return, and this one asks A after B's promotion, so one of them gives way.
-        old, floor = self._old, self._group.floor
+        """Undo the promotion, of which no client has been told, if the old primary has returned with its data."""
+        old = self._old
         old.disconnect()  # The link may be backing off after lost packets, or an earlier refusal may be on its way.
         old.recheck()
-        for _ in range(2):  # A stall of this Sentinel can use up one wait, with the reply unread.
-            yield from self._wait(REPORTS_TIMEOUT_MS // 2, lambda: old.is_fresh or old.is_refusing)
-        if not old.is_down or self._group.floor > floor:
+        yield from self._wait(REPORTS_TIMEOUT_MS, lambda: old.is_fresh or old.is_refusing)
+        if (
+            self._needs_handover()
+            and old.report.lineage.find_shared_offset(new.report.lineage) >= new.report.fork_offset
+        ):
             new.reconfigure(old)
             self._give_way()
 

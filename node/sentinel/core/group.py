@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
-from pyredis_cluster.gossip.model.position import NO_DATA, Position, parse_position
-
-from ...replication.leadership import HELLO_CHANNEL, LEAD, STOPPED, WAIT, LeaderState
+from ...replication.lineage import Conflict
+from ...replication.restart_guard import HELLO_CHANNEL
 from .context import Context
 from .effects import Event, RunScript
 from .instances import MISSED_HELLOS_MAX, DataServer, Instance, Peer
@@ -16,7 +14,7 @@ from .messages import Address, Hello, Report, parse_hello
 from .settings import GroupSettings
 from .signatures import sign, verify
 
-FLOOR: Final = "floor"
+STRETCH_ROUND_TRIPS: Final = 6
 MEMBERS_MAX: Final = 1024
 """How many replicas, and how many peers, are discovered for one primary."""
 _NOTICES: Final = (
@@ -31,8 +29,6 @@ class Group:
 
     Attributes:
         config_epoch: The epoch of the failover that chose `primary`. The highest one wins among Sentinels.
-        floor: A copy below this position lacks more than a crash may lose. It is where the primary has shut down, or
-            else the start of the last epoch that a replica has received.
     """
 
     def __init__(
@@ -41,7 +37,6 @@ class Group:
         self.name = name
         self.settings = settings
         self.config_epoch = 0
-        self.floor = NO_DATA
         self.primary = DataServer(context, self, address)
         self.replicas: list[DataServer] = []
         self.peers: dict[str, Peer] = {}
@@ -56,6 +51,24 @@ class Group:
     @property
     def instances(self) -> list[Instance]:
         return [self.primary, *self.replicas, *self.peers.values()]
+
+    @property
+    def ahead(self) -> list[DataServer]:
+        """The replicas that should replace the primary, because it has restarted with less data."""
+        primary = self.primary
+        if primary.report.has_guard or not primary.report.is_primary:
+            return [*filter(None, map(self.find_node, primary.report.ahead))]
+        followers = (node for node in self.replicas if node.is_fresh and not node.is_down and node.follows(primary))
+        return [node for node in followers if node.report.conflict == Conflict.BEHIND]
+
+    @property
+    def is_primary_behind(self) -> bool:
+        return bool(self.primary.report.ahead or self.ahead)
+
+    def stretch(self, timeout_ms: int) -> int:
+        """Return a timeout that also allows for a few round trips, at the recent pace of the slowest member."""
+        slowest_ms = max((max(each.round_trips_ms) for each in self.instances if not each.is_down), default=0)
+        return timeout_ms + min(STRETCH_ROUND_TRIPS * slowest_ms, 2 * self.settings.down_after_ms)
 
     # Membership
 
@@ -77,7 +90,7 @@ class Group:
         for instance in self.instances:
             instance.disconnect()
         self.primary, self.replicas, self.peers = DataServer(self._context, self, self.primary.address), [], {}
-        self._set_floor(NO_DATA)
+        self._context.is_saved = False
 
     def switch_primary(self, new: DataServer, config_epoch: int, my_role: str) -> None:
         """Record the result of a failover, of which this Sentinel was the "leader" or an "observer"."""
@@ -97,37 +110,6 @@ class Group:
         if self.settings.reconfig_script:
             self._context.emit(RunScript((self.settings.reconfig_script, self.name, my_role, "start", *move)))
 
-    @property
-    def latest_epoch(self) -> int:
-        return max(self.floor.epoch, *(node.report.epoch for node in self.nodes))
-
-    def grant_epoch(self) -> None:
-        """Let the primary serve, under an epoch that outranks all known copies."""
-        own = self.primary.report.position or NO_DATA  # SENTINEL MONITOR starts again from config epoch 0.
-        order = f"{LEAD} {max(self.config_epoch, own.config_epoch)} {self.latest_epoch + 1}"
-        self.primary.send("PUBLISH", HELLO_CHANNEL, order)
-        self.primary.refresh()
-
-    def _set_floor(self, position: Position) -> None:
-        self.floor, self._context.is_saved = position, False
-
-    def share_floor(self, peer: Peer) -> None:
-        """Tell a peer that may have missed it. Redis's Sentinels ignore this."""
-        if self.floor.epoch and peer.can_send:
-            peer.send("PUBLISH", HELLO_CHANNEL, f"{FLOOR} {self.name} {self.floor}")
-
-    def raise_floor(self, position: Position) -> None:
-        if position > self.floor:
-            self._set_floor(position)
-
-    def _follow_epoch(self, replica: Report) -> None:
-        primary = self.primary.report
-        is_confirmed = primary.is_primary and primary.leader_state in (LeaderState.LEADING, "")
-        start = (primary.position or NO_DATA)._replace(offset=0)
-        has_arrived = replica.is_link_up and replica.replid == primary.replid and (replica.position or start) >= start
-        if is_confirmed and has_arrived and start != self.floor._replace(offset=0) and self.primary.is_fresh:
-            self._set_floor(start)
-
     # Discovery
 
     def on_report(self, node: DataServer, previous: Report) -> None:
@@ -137,20 +119,10 @@ class Group:
             self.notify(event, node, f"new reported role is {report.role}")
         if report.upstream is not None:
             self._hosts.resolve(report.upstream)  # `DataServer.follows` needs its IP.
-        for replica in self.replicas:
-            self._follow_epoch(replica.report)
         if node is self.primary:
             self.discover_replicas()
-            for replica in self.replicas if report.begins_recovery(previous) else ():
-                replica.recheck()
-        # A server that has lost its whole directory does not know that it has to wait.
-        has_unseen_replicas = any(
-            not each.report.role and each.address not in report.replicas for each in self.replicas
-        )
-        is_established = previous.epoch or self.latest_epoch or (report.lacks_files and has_unseen_replicas)
-        is_unaware = report.leader_state == LeaderState.STARTING and is_established
-        if is_unaware or report.leader_state == LeaderState.WAITING:
-            node.send("PUBLISH", HELLO_CHANNEL, WAIT)
+            for replica in self.replicas if previous.run_id not in ("", report.run_id) else ():
+                replica.refresh()
 
     def discover_replicas(self) -> None:
         """Add the replicas in the primary's last report."""
@@ -183,9 +155,6 @@ class Group:
         The addresses in a hello are sent passwords. Redis's Sentinels do not sign, but they also greet this one
         directly, after logging in.
         """
-        if node is self.primary and node.report.protects_hellos and text.startswith(STOPPED):
-            with suppress(ValueError):
-                self._set_floor(parse_position(text.removeprefix(STOPPED)))
         is_protected = node.is_fresh and node.report.protects_hellos
         verified = text if is_protected else verify(text, node.report.run_id, self._passwords)
         hello = parse_hello(verified or text)
@@ -236,10 +205,6 @@ class Group:
         instance.send("PUBLISH", HELLO_CHANNEL, hello)
         if isinstance(instance, DataServer) and instance.report.run_id and not instance.report.protects_hellos:
             instance.send("PUBLISH", HELLO_CHANNEL, sign(str(hello), instance.report.run_id, self._passwords))
-        if isinstance(instance, Peer) and (
-            self.floor.offset or self.primary.is_down or self.primary.report.is_recovering
-        ):
-            self.share_floor(instance)
         instance.greeted_ms = context.now_ms
 
     # Events

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 
-from ...replication.leadership import BEHIND, HELLO_CHANNEL, HOLD
+from ...replication.lineage import Conflict
+from ...replication.restart_guard import HELLO_CHANNEL
 from .context import NEVER, Context
 from .effects import InstanceLink, OnReply, ignore
 from .messages import Address, Report, parse_report
@@ -18,6 +20,7 @@ PENDING_MAX: Final = 100
 """Periodic commands are skipped while this many are unanswered."""
 MISSED_HELLOS_MAX: Final = 3
 """A subscription gets at least this Sentinel's own hellos. After this many silent periods, it is replaced."""
+ROUND_TRIPS_KEPT: Final = 16
 _SIGNS_OF_LIFE: Final = ("PONG", "LOADING", "MASTERDOWN")
 
 
@@ -48,6 +51,7 @@ class Instance:
         awaited_since_ms: Since when a sign of life has been outstanding, if one is.
         down_since_ms: Since when it has been subjectively down (SDOWN), if it is.
         is_refusing: Whether the last attempt to connect has failed.
+        round_trips_ms: How long the latest PINGs have taken.
     """
 
     def __init__(self, context: Context, owner: Owner, address: Address) -> None:
@@ -59,6 +63,8 @@ class Instance:
         self.is_refusing = False
         self.alive_ms = self.replied_ms = context.now_ms
         self.refused_ms = self.greeted_ms = self._pinged_ms = self._opened_ms = NEVER
+        self.round_trips_ms = deque([0], ROUND_TRIPS_KEPT)
+        self._spare = InstanceLink(context.emit)
         self._context = context
         self._owner = owner
         self._last_error = ""
@@ -86,6 +92,7 @@ class Instance:
 
     def disconnect(self) -> None:
         self.link.close()
+        self._spare.close()
 
     def probe(self) -> None:
         """Reconnect or send a PING, if either is due."""
@@ -98,15 +105,24 @@ class Instance:
             # Every reconfiguration kills the links that work, so those are replaced at once.
             if self.ping_status in _SIGNS_OF_LIFE or context.is_due(self._opened_ms, period_ms):
                 self._connect()
-        elif self.link.pending and self._is_link_stuck():
+        elif self._is_link_silent(down_after_ms):
             self.disconnect()
+        elif self._is_link_silent(down_after_ms // 2) and not self._spare.is_open:
+            # Redis reconnects at this point, in case only the link is broken. That would drop a slow reply.
+            self._spare = self._open_link("spare")
+            self.send("PING", on_reply=self._on_spare_pong, link=self._spare)
         elif context.is_due(self._pinged_ms, period_ms) and self.can_send:
             self._ping()
 
-    def _is_link_stuck(self) -> bool:
+    def _is_link_silent(self, limit_ms: int) -> bool:
         context = self._context
-        is_silent = min(self.silence_ms, context.age_ms(self.replied_ms)) > self._owner.settings.down_after_ms / 2
-        return is_silent and context.age_ms(self._opened_ms) > context.timing.link_age_min_ms
+        is_silent = bool(self.link.pending) and min(self.silence_ms, context.age_ms(self.replied_ms)) > limit_ms
+        # A new link needs one round trip to connect, and another for its first reply.
+        return is_silent and context.age_ms(self._opened_ms) > max(context.timing.link_age_min_ms, 2 * limit_ms)
+
+    def _on_spare_pong(self, reply: object) -> None:
+        self._on_pong(self._context.now_ms, reply)
+        self.disconnect()
 
     def _credentials(self) -> tuple[str, str]:
         raise NotImplementedError
@@ -131,9 +147,11 @@ class Instance:
         self._pinged_ms = self._context.now_ms
         if self.awaited_since_ms is None:
             self.awaited_since_ms = self._pinged_ms
-        self.send("PING", on_reply=self._on_pong)
+        self.send("PING", on_reply=partial(self._on_pong, self._pinged_ms))
 
-    def _on_pong(self, reply: object) -> None:
+    def _on_pong(self, sent_ms: int, reply: object) -> None:
+        self._spare.close()
+        self.round_trips_ms.append(self._context.age_ms(sent_ms))
         self.ping_status = str(reply).partition(" ")[0]
         self.replied_ms, self.is_refusing = self._context.now_ms, False
         if self.ping_status in _SIGNS_OF_LIFE:
@@ -169,7 +187,7 @@ class DataServer(Instance):
 
     Attributes:
         is_fresh: Whether `report` was requested after the last call of `refresh`.
-        role_since_ms: When its role or its upstream last changed or was told to, or it began to recover.
+        role_since_ms: When its role or its upstream last changed or was told to.
         rebooted_ms: When it was seen to have restarted, if it has not answered PONG since.
     """
 
@@ -233,15 +251,11 @@ class DataServer(Instance):
         self.send("EXEC", on_reply=on_reply)
 
     def reconfigure(self, primary: DataServer) -> None:
-        """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again.
-
-        As the primary, a pyredis-cluster server rejects writes until it is granted an epoch.
-        """
+        """Make it follow `primary`, or be the primary. Its clients are disconnected, so that they ask again."""
         host, port = ("NO", "ONE") if self.is_same_server(primary) else self._context.hosts.announced(primary.address)
         kills = [("CLIENT", "KILL", "TYPE", kind) for kind in ("normal", "pubsub")]
-        orders = [("PUBLISH", HELLO_CHANNEL, HOLD)] if self.is_same_server(primary) and self.report.epoch else []
         # ACL rules and `rename-command` lines that were written for Redis's Sentinel name SLAVEOF, not REPLICAOF.
-        self.transact([("SLAVEOF", host, port), *orders, *kills], lambda _: self._subscribe())
+        self.transact([("SLAVEOF", host, port), *kills], lambda _: self._subscribe())
         # Hardened servers reject CONFIG. That must not abort the transaction, which may be lifting a fence.
         self.send("CONFIG", "REWRITE")
         self.role_since_ms = self._context.now_ms
@@ -255,11 +269,11 @@ class DataServer(Instance):
         self.refresh()
         self._subscribe()
 
-    def _on_pong(self, reply: object) -> None:
-        super()._on_pong(reply)
+    def _on_pong(self, sent_ms: int, reply: object) -> None:
+        super()._on_pong(sent_ms, reply)
         if self.ping_status == "PONG":
             self.rebooted_ms = None
-        elif self.ping_status == BEHIND:
+        elif self.ping_status == Conflict.BEHIND:
             self._request_report()
 
     def _request_report(self) -> None:
@@ -272,7 +286,7 @@ class DataServer(Instance):
             return
         previous, self.report = self.report, report
         self.reported_ms, self.is_fresh = self._context.now_ms, refreshes == self._refreshes
-        if (report.role, report.upstream) != (previous.role, previous.upstream) or report.begins_recovery(previous):
+        if (report.role, report.upstream) != (previous.role, previous.upstream):
             self.role_since_ms = self.reported_ms
         if previous.run_id not in ("", report.run_id):
             self.rebooted_ms = None if self.ping_status == "PONG" else self.reported_ms

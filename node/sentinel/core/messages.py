@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
-from pyredis_cluster.gossip.model.position import Position, parse_position
 
-from ...replication.leadership import AHEAD, LeaderState
+from ...replication.lineage import Lineage, read_lineage, read_unix_s
+from ...replication.restart_guard import AHEAD
 from .settings import PORT_MAX
 
 EPOCH_MAX: Final = 1 << 62
@@ -17,7 +17,7 @@ EPOCH_MAX: Final = 1 << 62
 
 _HELLO: Final = re.compile(r"([^,\s]+),(\d{1,5}),(\w{40}),(\d{1,19}),([^,]+),([^,\s]+),(\d{1,5}),(\d{1,19})", re.ASCII)
 _INFO_FIELD: Final = re.compile(
-    r"\n((?:run_id|role|master_|slave|second_|replica_|hello_|leader_|data_|loading)\w*):([^\r]*)"
+    r"\n((?:run_id|role|master_|slave|second_|repl|hello_|sync_conflict|server_time|loading)\w*):([^\r]*)"
 )
 _INFO_REPLICA: Final = re.compile(r"ip=([^,\s]+),port=(\d+)(?:,state=(\w+))?")
 
@@ -69,9 +69,10 @@ class Report:
     Attributes:
         ahead: The replicas that have told this restarted primary that they have more.
         upstream: The server that it replicates.
-        fork_offset: Where its history left that of `previous_replid`.
+        fork_offset: Where its history left that of its previous replication ID.
         link_down_ms: Negative if it has not been in sync since it started.
-        leader_state: A `LeaderState`. Redis reports neither this nor `position`.
+        has_guard: Whether it compares itself with its replicas. Redis does not, and its `lineage` is an estimate.
+        conflict: A `Conflict` if it does not copy its upstream.
         protects_hellos: Whether only users that may reconfigure it can publish a hello on it.
     """
 
@@ -84,13 +85,13 @@ class Report:
     is_link_up: bool = False
     link_down_ms: int = 0
     replid: str = ""
-    previous_replid: str = ""
     offset: int = 0
     fork_offset: int = 0
-    leader_state: str = ""
-    position: Position | None = None
+    lineage: Lineage = field(default_factory=Lineage)
+    unix_s: int = 0
+    has_guard: bool = False
+    conflict: str = ""
     is_loading: bool = False
-    lacks_files: bool = False
     is_read_only: bool = False
     priority: int = DEFAULT_PRIORITY
     is_announced: bool = True
@@ -99,22 +100,6 @@ class Report:
     @property
     def is_primary(self) -> bool:
         return self.role == "master"
-
-    @property
-    def is_behind(self) -> bool:
-        return self.leader_state == LeaderState.BEHIND
-
-    @property
-    def is_recovering(self) -> bool:
-        """Whether it has restarted as a primary, and waits for a decision."""
-        return self.leader_state in (LeaderState.WAITING, LeaderState.BEHIND)
-
-    def begins_recovery(self, previous: Report) -> bool:
-        return self.is_recovering and (not previous.is_recovering or previous.run_id != self.run_id)
-
-    @property
-    def epoch(self) -> int:
-        return self.position.epoch if self.position else 0
 
     @property
     def inherited_offset(self) -> int:
@@ -141,13 +126,13 @@ def parse_report(reply: object) -> Report | None:
             is_link_up=info.get("master_link_status") == "up",
             link_down_ms=int(info.get("master_link_down_since_seconds", 0)) * 1000,
             replid=info.get("master_replid", ""),
-            previous_replid=info.get("master_replid2", ""),
             offset=offset,
             is_read_only=info.get("slave_read_only") == "1",
             fork_offset=max(0, int(info.get("second_repl_offset", 0)) - 1),
-            leader_state=info.get("leader_state", ""),
-            position=parse_position(info["data_position"]) if "data_position" in info else None,
-            lacks_files="data_files_missing" in info,
+            lineage=read_lineage(info),
+            unix_s=read_unix_s(info),
+            has_guard="repl_lineage" in info,
+            conflict=info.get("sync_conflict", "").upper(),
             is_loading=info.get("loading") == "1",
             priority=int(info.get("slave_priority", DEFAULT_PRIORITY)),
             is_announced=info.get("replica_announced") != "0",

@@ -5,14 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from ...protocol.errors import CommandError
-from ...replication.leadership import LeaderState
 from .context import Context
 from .election import Election
-from .failover import FENCE_MAX_MS, FENCE_PORT, Failover
+from .failover import FENCE_MAX_MS, Failover, is_fenced
 from .group import Group
 from .instances import DataServer, Instance
 from .messages import Hello
-from .selection import can_fail_over, choose_replacement
+from .selection import can_fail_over
 
 FAILOVER_INFO_PERIOD_MS: Final = 50
 ALERT_INFO_PERIOD_MS: Final = 1000
@@ -51,11 +50,9 @@ class Monitor:
             return FAILOVER_INFO_PERIOD_MS
         primary, period_ms = self.group.primary, self._context.timing.info_period_ms
         is_in_sync = all(
-            node.report.is_link_up and node.follows(primary) and self.group.floor.epoch == primary.report.epoch
-            for node in self.group.replicas
-            if not node.is_down
+            node.report.is_link_up and node.follows(primary) for node in self.group.replicas if not node.is_down
         )
-        is_serving = not (primary.is_down or primary.report.is_loading or primary.report.is_recovering)
+        is_serving = not (primary.is_down or primary.report.is_loading)
         return period_ms if is_in_sync and is_serving else min(period_ms, ALERT_INFO_PERIOD_MS)
 
     def decide(self) -> None:
@@ -73,27 +70,6 @@ class Monitor:
             self._correct_strays()
         elif not self.failover.step():
             self.failover = None
-        if (self.failover is None or self.failover.state == "reconf_slaves") and self._may_grant_epoch():
-            self.group.grant_epoch()
-
-    def _may_grant_epoch(self) -> bool:
-        group, primary = self.group, self.group.primary
-        if not primary.is_fresh or not primary.report.is_primary or primary.report.is_loading:
-            return False
-        match primary.report.leader_state:
-            case LeaderState.STARTING:
-                return bool(group.replicas) and all(
-                    node.report.replid == primary.report.replid for node in group.replicas
-                )
-            case LeaderState.WAITING:
-                # 1. A stops. 2. Another Sentinel is elected, and selects B. 3. A returns. Its writes would now be lost.
-                is_contested = self.election.has_rival or any(map(self._is_being_promoted, group.replicas))
-                return not is_contested and choose_replacement(group, self._context.now_ms) is primary
-        return primary.report.leader_state in (LeaderState.NONE, LeaderState.PROMOTED)
-
-    def _is_being_promoted(self, replica: DataServer) -> bool:
-        is_recent = self._context.age_ms(replica.role_since_ms) < self.election.timeout_ms
-        return is_recent and replica.report.is_primary and not replica.report.is_recovering
 
     def _seems_down(self, instance: Instance) -> bool:
         context, settings, primary = self._context, self.group.settings, self.group.primary
@@ -104,17 +80,16 @@ class Monitor:
         if primary.report.upstream is not None:
             has_synced = primary.report.link_down_ms >= 0  # Otherwise it has probably restarted in an old role.
             grace_ms = settings.down_after_ms + (2 * context.timing.info_period_ms if has_synced else 0)
-            is_fenced = primary.report.upstream.port == FENCE_PORT
-            return context.age_ms(primary.role_since_ms) > (FENCE_MAX_MS if is_fenced else grace_ms)
-        if primary.report.leader_state == LeaderState.WAITING and primary.is_fresh:
-            return choose_replacement(self.group, context.now_ms) not in (primary, None)
+            return context.age_ms(primary.role_since_ms) > (
+                self.group.stretch(FENCE_MAX_MS) if is_fenced(primary) else grace_ms
+            )
         loading_ms = 0 if primary.rebooted_ms is None else context.age_ms(primary.rebooted_ms)
-        return primary.report.is_behind or 0 < settings.reboot_down_after_ms < loading_ms
+        return self.group.is_primary_behind or 0 < settings.reboot_down_after_ms < loading_ms
 
     def _correct_strays(self) -> None:
         """Reconfigure the servers that have not followed a working primary for a while."""
         primary = self.group.primary
-        if primary.is_down or not primary.is_fresh or not primary.report.is_primary or primary.report.is_recovering:
+        if primary.is_down or not primary.is_fresh or not primary.report.is_primary:
             return
         for node in self.group.replicas:
             if node.follows(primary) or not node.is_fresh or not node.can_send:
@@ -124,8 +99,8 @@ class Monitor:
                 node.reconfigure(primary)
 
     def _grace_ms(self, stray: DataServer) -> int:
-        if stray.report.upstream is None or stray.report.upstream.port == FENCE_PORT:
-            return STRAY_HELLO_PERIODS * self._context.timing.publish_period_ms
+        if stray.report.upstream is None or is_fenced(stray) or stray.report.conflict:
+            return self.group.stretch(STRAY_HELLO_PERIODS * self._context.timing.publish_period_ms)
         return self.group.settings.failover_timeout_ms  # A leader may be holding it back for `parallel-syncs`.
 
     def on_hello(self, hello: Hello) -> None:
@@ -151,6 +126,9 @@ class Monitor:
 
     def start_manual_failover(self) -> None:
         """Start a failover whether or not the primary is down, or raise CommandError."""
+        if self.failover is not None and self.failover.selected is None and self.group.is_primary_behind:
+            self.failover.is_forced = True  # It may be waiting for a server that is gone for good.
+            return
         if self.failover is not None:
             raise CommandError("Failover already in progress", "INPROG")
         if not can_fail_over(self.group, self._context.now_ms):

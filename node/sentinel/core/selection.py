@@ -10,14 +10,13 @@ from typing import Final
 from pyredis_cluster.gossip.model.position import NO_DATA, Position
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
-from ...replication.leadership import LeaderState
+from ...replication.lineage import Cause, Conflict, Lineage, find_conflict, find_failover_s
 from .group import Group
 from .instances import DataServer
+from .messages import Report
 
 LINK_DOWN_FACTOR: Final = 10
 """A replica is too stale if it lost its primary this many `down-after-milliseconds` before that went down."""
-REPORTS_TIMEOUT_MS: Final = 2000
-"""How long a choice waits for the reports of servers that may be down."""
 
 Positions = dict[DataServer, Position]
 
@@ -49,26 +48,27 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
 
     With `is_forced`, an operator has given up the copies that do not report.
     """
-    primary, positions = group.primary, _collect_positions(group)
-    is_in_time = now_ms - primary.role_since_ms < REPORTS_TIMEOUT_MS
-    may_miss_replicas = not all(map(group.find_node, primary.report.ahead)) or (is_in_time and not group.replicas)
-    if primary in positions and primary.report.is_recovering and may_miss_replicas:
+    primary, trunk = group.primary, _find_trunk(group)
+    if primary.is_fresh and not all(map(group.find_node, primary.report.ahead)):
         return None
+    positions = _collect_positions(group, trunk)
     intact = _find_intact(group, positions, now_ms)
     nodes = {
         Copy(
             f"{node.report.run_id} {node.address}",
             positions.get(node),
-            can_lead=node is primary or _is_willing(node),
+            can_lead=not group.is_primary_behind if node is primary else _is_willing(node),
             is_intact=node in intact,
-            is_required=not is_forced and _is_required(group, node, is_in_time=is_in_time),
-            is_primary=node is primary if primary.report.is_recovering else node.report.is_primary,
+            is_required=not is_forced and _is_required(group, node, positions),
+            is_expected=not is_forced and _may_have_lost_history(group, node, trunk),
+            is_primary=node.report.is_primary,
             priority=node.report.priority,
         ): node
         for node in group.nodes
     }
     candidates = choose([*nodes]).candidates
-    if primary not in positions:  # The tail is lost in any case, so as in Redis, priorities outrank offsets.
+    # If the tail is lost in any case, priorities outrank offsets, as in Redis.
+    if primary not in positions and not _list_later(group):
         candidates.sort(key=lambda copy: (0, copy.priority) if copy.is_intact else (1, 0))
     return nodes[candidates[0]] if candidates else None
 
@@ -81,20 +81,34 @@ def _is_willing(replica: DataServer) -> bool:
     return _is_up(replica) and bool(replica.report.role and replica.report.priority)
 
 
-def _is_candidate(primary: DataServer) -> bool:
-    """Return whether the primary answers, but has restarted or lost its role."""
-    return primary.is_fresh and (primary.report.is_recovering or not primary.report.is_primary)
+def _has_restarted_as_replica(primary: DataServer) -> bool:
+    """Return whether it is back in its configured role, as happens to servers that cannot rewrite their files."""
+    report = primary.report
+    return (
+        report.upstream is not None
+        and report.upstream.has_valid_port
+        and (report.link_down_ms < 0 or bool(report.lineage.restarts))
+    )
 
 
-def _is_required(group: Group, node: DataServer, *, is_in_time: bool) -> bool:
+def _is_required(group: Group, node: DataServer, positions: Positions) -> bool:
     """Return whether a copy that is not intact has to be compared with that of `node`."""
-    report = group.primary.report
-    is_short = not _reaches_floor(group, group.primary)
-    has_lost_files = report.lacks_files or (is_short and report.epoch > 0)  # A cache returns without an epoch.
-    is_awaited = _is_up(node) or is_in_time or has_lost_files or node in map(group.find_node, report.ahead)
+    primary = group.primary
+    is_empty = positions.get(primary) == NO_DATA
+    is_awaited = _is_up(node) or node in group.ahead or _has_restarted_as_replica(primary)
     # To wait for a replica that may not lead is to wait for an operator, which a lost tail does not justify.
-    is_worth_it = node.report.priority != 0 or is_short
-    return node is group.primary or (is_awaited and is_worth_it)
+    return node is primary or is_empty or (is_awaited and node.report.priority != 0)
+
+
+def _may_have_lost_history(group: Group, node: DataServer, trunk: Lineage) -> bool:
+    """Return whether the primary has just started empty, and a replica may still have the data from before."""
+    # 1. All servers crash. 2. A and B return empty. 3. A crashes again. If B were chosen now, C would copy it.
+    if any(each.report.role and not each.report.has_guard for each in group.nodes):
+        return False  # Redis does not show when its history began.
+    unix_s = group.primary.report.unix_s or max(each.report.unix_s for each in group.nodes)
+    is_new = any(not each.offset and each.is_recent(unix_s) for each in trunk.restarts[:1])
+    has_other_data = not node.report.role or (node.report.offset > 0 and not node.report.lineage.is_related(trunk))
+    return is_new and node is not group.primary and has_other_data
 
 
 def _find_intact(group: Group, positions: Positions, now_ms: int) -> list[DataServer]:
@@ -106,22 +120,20 @@ def _find_intact(group: Group, positions: Positions, now_ms: int) -> list[DataSe
         node
         for node, position in positions.items()
         if followed and position >= min(followed)
-        if (kept is None or position > kept) and _reaches_floor(group, node)
+        if kept is None or position > kept
     ]
-
-
-def _reaches_floor(group: Group, node: DataServer) -> bool:
-    return (node.report.position or group.floor._replace(offset=node.report.offset)) >= group.floor
 
 
 def _has_followed(group: Group, node: DataServer) -> bool:
     """Return whether a server has been in sync with the primary since it started."""
-    report = node.report
-    if node is group.primary or (report.position and report.epoch < group.floor.epoch):
-        return False  # It has followed a server that returned empty, or had been replaced.
-    if report.is_primary:  # An unfinished failover may have promoted it.
-        return bool(report.fork_offset) and not report.is_recovering and report.leader_state != LeaderState.STARTING
-    return report.link_down_ms >= 0
+    report, known = node.report, group.primary.report.lineage
+    if node is group.primary or (report.is_primary and report.lineage.restarts) or report.link_down_ms < 0:
+        return False
+    if (later := _list_later(group)) or group.is_primary_behind:
+        return node in later
+    # It may have followed another server, which had restarted as a primary with old data.
+    reached, own = report.lineage.split(known)
+    return not report.has_guard or reached >= known.offset or all(each.cause is not Cause.START for each in own)
 
 
 def _is_recent(group: Group, node: DataServer, now_ms: int) -> bool:
@@ -132,41 +144,58 @@ def _is_recent(group: Group, node: DataServer, now_ms: int) -> bool:
     return node.report.link_down_ms <= outage_ms + LINK_DOWN_FACTOR * group.settings.down_after_ms
 
 
-def _collect_positions(group: Group) -> Positions:
-    """Return the positions of the servers that have reported one since they were last asked."""
+def _list_reporting(group: Group) -> list[DataServer]:
+    """Return the servers that have answered since they were last asked. A primary counts if it does not serve."""
+    is_primary_idle = group.is_primary_behind or not group.primary.report.is_primary
+    nodes = group.nodes if is_primary_idle else group.replicas
+    return [node for node in nodes if node.is_fresh and not node.report.is_loading]
+
+
+def _list_later(group: Group) -> list[DataServer]:
+    """Return the replicas with data that the primary has lost in a recent restart, even if they have not told it."""
+    primary, ahead = group.primary.report, group.ahead
+
+    def is_later(node: DataServer) -> bool:
+        is_stray = not (ahead or node.follows(group.primary) or node.report.conflict)
+        conflict = find_conflict(primary.lineage, node.report.lineage, primary.unix_s, is_stray=is_stray)
+        return conflict is Conflict.BEHIND and primary.has_guard and node.report.has_guard
+
+    return [node for node in _list_reporting(group) if node in ahead or (_is_willing(node) and is_later(node))]
+
+
+def _find_trunk(group: Group) -> Lineage:
+    """Return the history to continue. Offsets can be compared only within one history."""
+    primary, reporting = group.primary.report, _list_reporting(group)
+    related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
+    if (later := _list_later(group)) or not related or _has_restarted_as_replica(group.primary):
+        return _find_latest(later or reporting, counts_failovers=True) or Lineage()
+    # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
+    successors = [node for node in related if not primary.lineage.split(node.report.lineage)[1]]
+    return _find_latest(successors, counts_failovers=not primary.is_primary) or primary.lineage
+
+
+def _find_latest(nodes: list[DataServer], *, counts_failovers: bool) -> Lineage | None:
+    """Return the latest history. A failover drops the old primary's tail, and otherwise the longer history wins."""
+
+    def rank(report: Report, rival: Report) -> tuple[int, int, int]:
+        reached, own = report.lineage.split(rival.lineage)
+        announced = own[:-1] if report.is_primary else own
+        failover_s = find_failover_s(announced) if counts_failovers and (reached or report.has_guard) else -1
+        return failover_s, reached, report.inherited_offset
+
+    best = None
+    for report in (node.report for node in nodes):
+        if best is None or rank(report, best) > rank(best, report):
+            best = report
+    return best.lineage if best else None
+
+
+def _collect_positions(group: Group, trunk: Lineage) -> Positions:
     primary = group.primary
-    nodes = group.nodes if _is_candidate(primary) else group.replicas
-    positions = {node: _find_position(group, node) for node in nodes if node.is_fresh and not node.report.is_loading}
+    positions = {node: Position(0, 0, node.report.lineage.find_shared_offset(trunk)) for node in _list_reporting(group)}
     # After the FAILOVER command, a server feeds the former primary, and they differ only by when they were asked. Only
     # a working link shows that: servers that cannot rewrite their configuration return to such roles when they restart.
     is_fed = primary.report.is_link_up and any(each.report.is_primary and primary.follows(each) for each in positions)
     if primary in positions and is_fed:
         positions |= {node: positions[primary] for node in positions if node.report.replid == primary.report.replid}
     return positions
-
-
-def _find_position(group: Group, node: DataServer) -> Position:
-    """Return a server's position, or an estimate from the offsets if the group has no epochs or includes Redis."""
-    if group.latest_epoch and all(each.report.position for each in group.nodes if each.report.role):
-        return node.report.position or NO_DATA
-    is_candidate = _is_candidate(group.primary)
-    return Position(0, 0, _comparable_offset(group, node) if is_candidate else node.report.inherited_offset)
-
-
-def _comparable_offset(group: Group, node: DataServer) -> int:
-    """Return how much a server has of the history that the primary had before it failed."""
-    primary, report = group.primary, node.report
-    if primary.report.is_recovering and report.replid == primary.report.replid:
-        return primary.report.inherited_offset  # What it has written since its restart is another history.
-    witnesses = (
-        [each for each in group.replicas if each.follows(primary)] if primary.report.is_recovering else [primary]
-    )
-    is_related = not witnesses or any(
-        each.report.replid in (report.replid, report.previous_replid) for each in witnesses
-    )
-    forks = [  # What a former primary wrote after its successor's promotion has been abandoned.
-        each.report.fork_offset
-        for each in witnesses
-        if each.report.previous_replid == report.replid and each.report.replid != primary.report.replid
-    ]
-    return min([report.inherited_offset, *forks]) if is_related else 0

@@ -7,15 +7,12 @@ Whenever `context.is_saved` is false, it tries to save sentinel.conf before it c
 from __future__ import annotations
 
 import re
-from contextlib import suppress
 from typing import Final
-
-from pyredis_cluster.gossip.model.position import parse_position
 
 from ...protocol.errors import CommandError
 from .context import Context
 from .effects import Effect, Event
-from .group import FLOOR, Group
+from .group import Group
 from .instances import Vote
 from .messages import Address, parse_hello
 from .monitor import Monitor
@@ -35,10 +32,12 @@ class Sentinel:
         self._urgent: list[Monitor] = []
         """The monitors that decide after every input, and not only on a tick."""
 
-    def advance(self, now_ms: int) -> None:
+    def advance(self, now_ms: int, *, has_saved: bool = False) -> None:
         """Set the time. After a stall, what the Sentinel knows is out of date, so it enters TILT mode."""
         context = self.context
         stall_ms, context.now_ms = now_ms - context.now_ms, now_ms
+        if has_saved:  # Every vote is saved, so on a slow disk no failover would get past its election.
+            stall_ms -= min((each.group.settings.down_after_ms for each in self.monitors.values()), default=0)
         if stall_ms > context.timing.tilt_trigger_ms:
             context.tilt_since_ms = now_ms
             self.tilts += 1
@@ -67,12 +66,8 @@ class Sentinel:
         return effects
 
     def on_hello(self, text: str) -> None:
-        """Handle a trusted hello or floor, unless it is malformed, this Sentinel's own or about another primary."""
-        if text.startswith(f"{FLOOR} "):
-            with suppress(KeyError, ValueError):
-                _, name, position = text.split()
-                self.monitors[name].group.raise_floor(parse_position(position))
-        elif self.context.my_id not in text and (hello := parse_hello(text)) and hello.name in self.monitors:
+        """Handle a trusted hello, unless it is malformed, this Sentinel's own or about another primary."""
+        if self.context.my_id not in text and (hello := parse_hello(text)) and hello.name in self.monitors:
             self.monitors[hello.name].on_hello(hello)
 
     def on_resolved(self, host: str, ip: str) -> None:
@@ -83,8 +78,6 @@ class Sentinel:
     def on_question(self, primary: Address, request: Vote) -> None:
         """Handle IS-MASTER-DOWN-BY-ADDR, which may cast a vote. Save the state, and then reply with `answer`."""
         if request.leader != "*" and (monitor := self._find_monitor(primary)):
-            if candidate := monitor.group.peers.get(request.leader):
-                monitor.group.share_floor(candidate)
             monitor.election.consider(request)
 
     def answer(self, primary: Address, request: Vote) -> tuple[bool, Vote]:

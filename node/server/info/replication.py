@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from ...replication.leadership import AHEAD, LeaderState
+from ...replication.lineage import encode_branches
 from ...replication.primary_link import LinkState, PrimaryLink
+from ...replication.restart_guard import AHEAD
 from ..data_node import DataNode
 
 Fields = dict[str, object]
@@ -29,13 +30,10 @@ def replication_fields(server: DataNode) -> Fields:
             f"ip={host},port={port},state={link.state.info_name},offset={link.ack_offset},lag={lag}"
         )
         shown += 1
-    if replication.leadership.state in (LeaderState.WAITING, LeaderState.BEHIND):
-        for index, ((host, port), is_ahead) in enumerate(replication.leadership.replicas.items(), shown):
-            fields[f"slave{index}"] = f"ip={host},port={port},state={AHEAD if is_ahead else 'awaited'},offset=0,lag=0"
+    for index, (host, port) in enumerate(replication.guard.ahead, shown):
+        fields[f"slave{index}"] = f"ip={host},port={port},state={AHEAD},offset=0,lag=0"
     if not config.cluster_enabled:
-        fields |= {"leader_state": replication.leadership.state, "data_position": str(replication.leadership.position)}
-        if replication.leadership.lacks_files:
-            fields["data_files_missing"] = 1
+        fields["repl_lineage"] = encode_branches(replication.lineage.branches).decode()
         if paths := replication.set_aside.paths():
             fields["set_aside_files"] = ",".join(map(str, paths))
     backlog = primary.backlog
@@ -75,6 +73,8 @@ def _link_fields(server: DataNode, link: PrimaryLink) -> Fields:
             "master_sync_perc": f"{read * 100 / max(1, total) if total > 0 else 0:.2f}",
             "master_sync_last_io_seconds_ago": (now_ms - link.last_io_ms) // 1000,
         }
+    if link.conflict:
+        fields["sync_conflict"] = link.conflict.lower()
     if not up:
         down_s = (now_ms - link.down_since_ms) // 1000
         fields["master_link_down_since_seconds"] = down_s if server.replication.has_synced else -1

@@ -22,7 +22,7 @@ ANCESTORS_MAX: Final = 16
 
 
 class DataEpoch:
-    """The epoch as of the journal's current offset. `shard_id` is "" if no cluster or Sentinel has granted one.
+    """The epoch as of the journal's current offset. `shard_id` is "" if no cluster has granted one.
 
     Attributes:
         numbers: The config epoch and the epoch.

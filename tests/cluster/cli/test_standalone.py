@@ -23,10 +23,10 @@ def test_commands_manage_a_standalone_server(options: tuple[str, ...]) -> None:
     assert run("open", answer="set a 1\nrename a b\nselect 3\nset c 2\n").output.split() == ["OK"] * 4
     assert "standalone server ok" in succeed("status")
     assert "Ready to accept" in succeed("logs")
-    for line in ("config set hz 20", "acl check", "functions list", "backup saved", "call --all flushall"):
+    for line in ("config set hz 20", "acl check", "check", "functions list", "backup saved", "call --all flushall"):
         succeed(*line.split())
     assert "2 keys restored" in succeed("restore", "saved")
-    for line in ("check", "events", "fix", "add-node", "rebalance", "chaos", "restart --rolling"):
+    for line in ("check --data", "events", "fix", "add-node", "rebalance", "chaos", "restart --rolling"):
         assert "created with --standalone" in fail(*line.split())
     succeed("stop")
     assert "is stopped" in fail("status")
@@ -47,7 +47,7 @@ def test_dashboard_shows_and_restarts_a_standalone_server() -> None:
         api.call("confirm", ticket=api.call("preview", action="restart", node=node["node_id"])["ticket"])
         assert api.finish_job()["exit_code"] == 0
     assert "standalone server ok" in succeed("status", node["address"])
-    assert "needs cluster mode" in fail("check", node["address"])
+    assert "needs cluster mode" in fail("events", node["address"])
 
 
 def test_gateway_is_not_taken_for_a_standalone_server(redis_cluster: LocalCluster) -> None:

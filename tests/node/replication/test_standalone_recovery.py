@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import signal
-from contextlib import ExitStack
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.gossip.model.position import Position, parse_position
-from pyredis_cluster.node.replication.leadership import HELLO_CHANNEL, HOLD, LEAD
+from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 
 from tests.support.processes import in_sync, wait_until
-from tests.support.simulated_processes import SimulatedProcesses, SimulatedServer, in_virtual_time
+from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
 
 pytestmark = pytest.mark.exhaustive
 
@@ -103,89 +101,22 @@ def test_replica_keeps_serving_while_it_sets_aside_what_its_primary_has_lost(pro
     assert b"precious" in saved
 
 
-def read_position(server: SimulatedServer) -> Position:
-    return parse_position(server.info("replication")["data_position"])
-
-
-def start_pair_with_epoch(processes: SimulatedProcesses) -> tuple[SimulatedServer, SimulatedServer]:
-    """Return a primary and its replica, each of which restarts as a primary."""
-    primary, replica = processes.node(**OPTIONS), processes.node(**OPTIONS)
-    primary.call("PUBLISH", HELLO_CHANNEL, f"{LEAD} 5 1")
+@pytest.mark.parametrize("persistence", [{"appendonly": "yes"}, {"save": "3600 1"}], ids=["aof", "rdb"])
+@in_virtual_time
+def test_replica_remembers_sentinel_and_its_lineage(processes: SimulatedProcesses, persistence: dict[str, str]) -> None:
+    primary = processes.node(**OPTIONS)
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", **OPTIONS, **persistence)
+    for command in (("SET", "later", 1), ("PUBLISH", HELLO_CHANNEL, "hello")):
+        primary.call(*command)
+        wait_until(lambda: in_sync(primary, replica), "the command is replicated")
+    lineage = primary.info("replication")["repl_lineage"]
+    wait_until(lambda: replica.info("persistence")["aof_rewrite_in_progress"] == "0", "the AOF is complete")
+    replica.kill(signal.SIGTERM)
+    primary.kill()
+    primary.start()
+    replica.start()
+    wait_until(lambda: replica.info("replication").get("sync_conflict") == "behind", "the replica reconnects")
+    assert (replica.info("replication")["repl_lineage"], replica.call("GET", "later")) == (lineage, b"1")
     replica.call("REPLICAOF", primary.host, primary.port)
-    wait_until(lambda: in_sync(primary, replica), "the replica follows")
-    return primary, replica
-
-
-def announce(server: SimulatedServer, primary: SimulatedServer, config_epoch: int) -> None:
-    hello = f"10.0.0.9,26379,{'a' * 40},9,mymaster,{primary.host},{primary.port},{config_epoch}"
-    server.call("PUBLISH", HELLO_CHANNEL, hello)
-
-
-@pytest.mark.parametrize("is_announced", [False, True])
-@pytest.mark.parametrize("restarts", [0, 2])
-@in_virtual_time
-def test_writes_count_under_sentinels_that_grant_no_epoch(
-    processes: SimulatedProcesses, is_announced: bool, restarts: int
-) -> None:
-    old, new = start_pair_with_epoch(processes)
-    with ExitStack() as sentinels:
-        sentinels.enter_context(new.connect()).call("SUBSCRIBE", HELLO_CHANNEL)
-        new.call("REPLICAOF", "NO", "ONE")
-        for _ in range(restarts):
-            new.call("SAVE")
-            new.kill()
-            new.start()
-            sentinels.enter_context(new.connect()).call("SUBSCRIBE", HELLO_CHANNEL)
-            wait_until(lambda: new.info("replication")["leader_state"] == "none", "the wait ends")
-        old.call("SET", "tail", "x" * 1000)
-        new.call("SET", "stray", "x" * 2000)
-        announce(new, old, 5)
-        new.call("BLPOP", "nothing", 1)
-        assert read_position(new) < read_position(old)
-        if is_announced:
-            announce(new, new, 1)  # These Sentinels have started again from new files.
-            assert read_position(new) > read_position(old)
-    old.call("REPLICAOF", new.host, new.port)
-    wait_until(lambda: read_position(old).epoch == 2, "the old primary follows")
-    new.call("SAVE")
-    new.call("SET", "n", 2)
-    wait_until(lambda: in_sync(new, old), "the write is replicated")
-    new.kill()
-    new.start()
-    wait_until(lambda: "restarted with less data" in new.log(), "the replica reconnects")
-    assert old.call("GET", "n") == b"2"
-
-
-@in_virtual_time
-def test_restart_does_not_let_an_unannounced_primary_serve(processes: SimulatedProcesses) -> None:
-    _, promoted = start_pair_with_epoch(processes)
-    promoted.call("REPLICAOF", "NO", "ONE")
-    promoted.call("PUBLISH", HELLO_CHANNEL, HOLD)
-    promoted.kill()
-    promoted.start()
-    with pytest.raises(ResponseError, match="waits for Sentinel"):
-        promoted.call("SET", "key", 1)
-
-
-@pytest.mark.parametrize("is_held", [False, True])
-@in_virtual_time
-def test_primary_that_was_announced_last_outranks_one_that_it_never_followed(
-    processes: SimulatedProcesses, is_held: bool
-) -> None:
-    stale, current = start_pair_with_epoch(processes)
-    stale.call("REPLICAOF", current.host, 0)
-    for server in (current, stale):
-        server.call("REPLICAOF", "NO", "ONE")
-    if is_held:
-        current.call("PUBLISH", HELLO_CHANNEL, HOLD)
-    announce(stale, stale, 6)
-    stale.call("SET", "tail", "x" * 100_000)
-
-    def is_ahead_after_hellos() -> bool:
-        for server in (stale, current):
-            announce(server, current, 7)
-        return read_position(current) > read_position(stale)
-
-    wait_until(is_ahead_after_hellos, "the announcement counts")
-    assert current.call("INCR", "n") == 1
-    assert (read_position(stale)[:2], read_position(current)[:2]) == ((6, 2), (7, 2))
+    wait_until(lambda: not replica.call("DBSIZE"), "the operator's choice counts")
+    assert primary.call("INCR", "n") == 1

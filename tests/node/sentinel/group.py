@@ -10,6 +10,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+import pytest
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.node.execution.admission import Admission
@@ -37,6 +38,12 @@ def simulated_group(sentinels: int = 3, quorum: int = 2, replicas: int = 2, **op
     settings = SentinelSettings(sentinels, quorum, DOWN_AFTER_S * 1000, FAILOVER_TIMEOUT_S * 1000, timing={})
     directives = {"repl-timeout": 60}  # A replica that lags keeps its link.
     return simulated(topology="sentinel", replicas=replicas, sentinel=settings, directives=directives, **options)
+
+
+def with_seeds(default: int, system: int, long: int) -> pytest.MarkDecorator:
+    """Run this many seeds up to each tier."""
+    marks = [()] * default + [pytest.mark.exhaustive] * (system - default) + [pytest.mark.long] * (long - system)
+    return pytest.mark.parametrize("seed", [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)])
 
 
 class Group:
@@ -147,6 +154,13 @@ class Group:
 
 def kill(node: Node) -> None:
     node.process.terminate(signal.SIGKILL)
+
+
+def shut_down(node: Node) -> None:
+    """Stop a server cleanly, and leave it stopped."""
+    node.is_supervised = False
+    with suppress(OperatorError):
+        node.call("SHUTDOWN", timeout_ms=20_000)
 
 
 def request_failover(sentinel: Node) -> None:

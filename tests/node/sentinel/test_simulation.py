@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from itertools import accumulate, product
@@ -10,8 +9,7 @@ from math import inf
 
 import pytest
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
-from pyredis_cluster.errors import NodeUnreachable
-from pyredis_cluster.node.replication.leadership import HELLO_CHANNEL
+from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 from pyredis_cluster.node.sentinel.core.messages import Address, Hello
 from pyredis_cluster.node.sentinel.core.signatures import sign
 
@@ -26,19 +24,17 @@ from tests.node.sentinel.group import (
     kill,
     read_writes,
     request_failover,
+    shut_down,
     simulated_group,
+    with_seeds,
 )
 from tests.simulator.nodes.machine.disk import Directory
 from tests.simulator.nodes.script import wait_for
+from tests.simulator.nodes.settings import SentinelSettings
 from tests.simulator.nodes.world import CONFIG_FILE, Node, World
+from tests.support.simulated import simulated
 
 exhaustive = pytest.mark.exhaustive
-
-
-def with_seeds(default: int, system: int, long: int) -> pytest.MarkDecorator:
-    """Run this many seeds up to each tier."""
-    marks = [()] * default + [exhaustive] * (system - default) + [pytest.mark.long] * (long - system)
-    return pytest.mark.parametrize("seed", [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)])
 
 
 def config_of(node: Node) -> bytearray:
@@ -213,32 +209,16 @@ def test_failover_waits_for_the_stalled_replica_that_is_ahead(world: World) -> N
     assert is_writable(replica)
 
 
-@with_seeds(1, 6, 60)
-@simulated_group(replicas=1, persistence="rdb")
-def test_planned_restart_loses_no_write_wherever_it_meets_a_failover(world: World, seed: int) -> None:
-    group = Group(world)
-    group.vary_latency()
-    primary = group.servers[0]
-    primary.is_supervised = False
-    with suppress(NodeUnreachable):
-        primary.call("SHUTDOWN", timeout_ms=20_000)
-    group.wait_for_event(["+selected-slave", "+elected-leader", "+odown"][seed % 3])
-    primary.start()
-    assert not group.find_lost_writes()
-
-
-@with_seeds(0, 8, 60)
+@with_seeds(1, 8, 60)
 @simulated_group(replicas=1, quorum=1, persistence="rdb")
 def test_planned_restart_loses_no_write_if_a_sentinel_misses_the_election(world: World, seed: int) -> None:
     """That Sentinel sees the primary return while the leader stalls, as when both share a host that reboots."""
     group = Group(world)
     group.vary_latency()
     primary, absent = group.servers[0], group.sentinels[0]
-    primary.is_supervised = False
     kill(absent)
-    with suppress(NodeUnreachable):
-        primary.call("SHUTDOWN", timeout_ms=20_000)
-    leader = group.wait_for_event(["+elected-leader", "+selected-slave"][seed % 2], round_trips_max=seed % 4)
+    shut_down(primary)
+    leader = group.wait_for_event(["+elected-leader", "+selected-slave"][seed % 2], round_trips_max=0)
     leader.process.freeze()
     primary.start()
     absent.start()
@@ -248,55 +228,12 @@ def test_planned_restart_loses_no_write_if_a_sentinel_misses_the_election(world:
 
 
 @exhaustive
-@pytest.mark.parametrize("stall_s", [1.5, 12])
-@simulated_group(sentinels=1, quorum=1, replicas=1, persistence="rdb")
-def test_promotion_that_is_undone_has_taken_no_write(world: World, stall_s: float) -> None:
-    group = Group(world)
-    (leader,), (primary, replica) = group.sentinels, group.servers
-    primary.is_supervised = False
-    with suppress(NodeUnreachable):
-        primary.call("SHUTDOWN", timeout_ms=20_000)
-    group.sleep(0.5)
-    with world.partition([primary], [leader, replica]):
-        assert world.timeline.wait_for_line("MASTER MODE enabled", 10)
-        group.sleep(0.3)
-        leader.process.freeze()
-        primary.start()
-    group.sleep(stall_s)
-    assert not is_writable(replica)
-    leader.process.thaw()
-    assert group.wait_until_stable() is primary
-    assert not group.find_lost_writes()
-
-
-@exhaustive
-@simulated_group(replicas=1, persistence="rdb")
-def test_replica_that_a_planned_stop_has_left_behind_is_not_promoted(world: World) -> None:
-    group = Group(world)
-    primary, replica = group.servers
-    primary.is_supervised = False
-    group.set_lagging(replica, True)
-    group.sleep(1)
-    kill(uninformed := group.sentinels[0])
-    with suppress(NodeUnreachable):
-        primary.call("SHUTDOWN", "NOW")
-    uninformed.start()
-    group.wait_for_event("-failover-abort-no-good-slave")
-    for sentinel in group.sentinels:
-        group.restart(sentinel)
-    group.wait_for_event("-failover-abort-no-good-slave")
-    assert uninformed.monitor.group.floor.offset
-    group.set_lagging(replica, False)
-    primary.start()
-    assert not group.find_lost_writes()
-
-
-@exhaustive
 @pytest.mark.parametrize("is_forced", [False, True])
 @simulated_group(persistence="always")
 def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced: bool) -> None:
     group = Group(world)
-    primary, empty, _ = group.servers
+    _, empty, other = group.servers
+    written = read_writes(other)
     for server in group.servers:
         kill(server)
     empty.machine.disk.remove("/data/appendonlydir")
@@ -308,13 +245,13 @@ def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced
         group.wait_for_event("+promoted-slave")
     for server in group.servers:
         server.start()
-    assert bool(group.find_lost_writes()) == (b"set_aside_files" in primary.call("INFO")) == is_forced
+    assert written <= read_writes(group.wait_until_stable())
 
 
 @exhaustive
 @pytest.mark.parametrize("lost", ["/data/appendonlydir", "/data"])
 @simulated_group(sentinels=1, quorum=1, replicas=1, persistence="always")
-def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, lost: str) -> None:
+def test_primary_that_has_lost_its_files_yields_to_a_late_replica(world: World, lost: str) -> None:
     group = Group(world)
     (sentinel,), (primary, replica) = group.sentinels, group.servers
     replicated = read_writes(replica)
@@ -325,10 +262,8 @@ def test_primary_that_has_lost_its_files_waits_for_its_replica(world: World, los
     primary.start()
     sentinel.start()
     group.sleep(15)
-    if lost != "/data":  # The primary still knows its replica.
-        sentinel.call("SENTINEL", "RESET", SERVICE_NAME)
+    sentinel.call("SENTINEL", "RESET", SERVICE_NAME)
     group.sleep(15)
-    assert not is_writable(primary)
     replica.start()
     assert replicated and replicated <= read_writes(group.wait_until_stable())
 
@@ -406,20 +341,6 @@ def test_sentinels_that_start_long_after_the_primary_died_promote_its_replica(wo
     for sentinel in group.sentinels:
         sentinel.start()
     assert group.wait_until_stable() is replica
-
-
-@exhaustive
-@simulated_group(replicas=1, persistence="always")
-def test_primary_waits_for_its_sentinels_until_an_operator_gives_them_up(world: World) -> None:
-    group = Group(world)
-    for sentinel in group.sentinels:
-        kill(sentinel)
-    group.restart(primary := group.servers[0])
-    group.sleep(15)
-    assert not is_writable(primary)
-    primary.call("REPLICAOF", "NO", "ONE")
-    group.restart(primary)
-    assert is_writable(primary)
 
 
 @pytest.mark.parametrize("has_old_file", [False, pytest.param(True, marks=exhaustive)])
@@ -562,6 +483,44 @@ def test_primary_that_recovers_during_the_election_is_kept(world: World) -> None
     assert group.count("-failover-abort-master-recovered") == 1
     kill(primary)
     assert world.timeline.wait_for_line("+switch-master", 2 * DOWN_AFTER_S)
+
+
+# Slow machines
+
+
+@exhaustive
+@simulated(topology="sentinel", replicas=1, slow_s=0.15)
+def test_sentinel_waits_for_replies_that_come_within_its_timeout(world: World) -> None:
+    world.scheduler.sleep(20)  # Sentinel never drops a new link.
+    [primary], first_line = world.list_primaries(), len(world.timeline.lines)
+    primary.machine.delay_s = 0.4 * world.settings.sentinel.down_after_ms / 1000
+    world.scheduler.sleep(300)
+    assert not [line for line in world.timeline.lines[first_line:] if "+sdown" in line]
+
+
+@with_seeds(0, 2, 20)
+@pytest.mark.parametrize("is_planned", [False, True])
+@simulated(
+    topology="sentinel",
+    persistence="always",
+    sentinel=SentinelSettings(3, 2, 5000, 180_000, timing={}),
+    directives={"repl-timeout": 60, "tcp-keepalive": 300},
+)
+def test_failover_ends_if_every_fsync_and_round_trip_takes_a_second(world: World, seed: int, is_planned: bool) -> None:
+    primary, replica = world.data_nodes
+    world.network.draw_delay_s, world.network.buffer_bytes = lambda *_: 0.5, 1 << 20
+    for node in world.nodes:
+        node.machine.disk.sync_s, node.machine.disk.rng.random = 1, lambda: 0.999
+    world.scheduler.sleep(10)
+    if is_planned:
+        world.sentinels[0].call("SENTINEL", "FAILOVER", SERVICE_NAME, timeout_ms=20_000)
+    else:
+        kill(primary)
+    assert world.timeline.wait_for_line("+switch-master", 60)
+    world.scheduler.sleep(30)
+    assert {each.monitor.group.primary.address.port for each in world.sentinels} == {replica.address.port}
+    assert not replica.data.state.is_replica
+    assert not [line for line in world.timeline.lines if "+tilt" in line]
 
 
 # Hellos and addresses

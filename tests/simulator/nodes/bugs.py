@@ -229,12 +229,19 @@ BUGS = {
         lambda settings: settings.is_cluster and settings.has_aof and settings.replicas == 1 and not settings.is_sync,
         "empty-disk power-cut",
     ),
-    "restarted-primary-serves-at-once": Bug(
-        "replication.leadership:Leadership._reject",
-        "_WAITING if is_rejected else None",
-        "None",
-        lambda settings: settings.has_sentinels,
+    "replica-copies-a-restarted-primary": Bug(
+        "replication.primary_link:PrimaryLink._make_claim",
+        "self._is_overruled",
+        "True",
+        lambda settings: settings.has_sentinels and settings.persistence in ("none", "rdb"),
         "crash blackout",
+    ),
+    "restarted-replica-forgets-sentinel": Bug(
+        "replication.restart_guard:RestartGuard.__init__",
+        "HOST.exists(self._marker)",
+        "False",
+        lambda settings: settings.has_sentinels and settings.persistence in ("rdb", "no", "everysec"),
+        "freeze-sentinels blackout",
     ),
     # The gateway
     "gateway-repeats-a-write": Bug(

@@ -12,7 +12,6 @@ from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
 from pyredis_cluster.node.execution.client import Client
-from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 from pyredis_cluster.node.storage.types.list.value import List
 from pyredis_cluster.node.storage.types.packed import kind_of
@@ -74,7 +73,7 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
     problems = {
         "is shutting down": data.state.is_shutting_down or data.state.is_stopping,
         "has no link to its primary": data.state.is_replica and not data.replication.link_up,
-        "waits for Sentinel": data.replication.leadership.state in (LeaderState.WAITING, LeaderState.BEHIND),
+        "waits for Sentinel": data.replication.guard.ahead,
         "has no working AOF": data.config.appendonly and (aof.error or not aof.is_on),
         "is damaged": data.state.is_damaged,
         "cannot save": data.persistence.rejects_writes,

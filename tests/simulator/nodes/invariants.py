@@ -14,7 +14,6 @@ from pyredis_cluster.node.cluster.migration.job import JobState
 from pyredis_cluster.node.cluster.migration.migrations import Migrations
 from pyredis_cluster.node.cluster.migration.outgoing import OutgoingMigration
 from pyredis_cluster.node.persistence.snapshots import Persistence
-from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.storage.journal.epoch import DataEpoch
 
 from .datagrams import read_kind
@@ -171,7 +170,7 @@ class NodeAudit:
 
 
 class RestartAudit:
-    """A primary serves no data while it waits for Sentinel. The clients with a history are not sent there meanwhile."""
+    """A primary serves no data while it knows that a replica should replace it."""
 
     def __init__(self, world: World) -> None:
         self._fail = world.timeline.fail
@@ -180,10 +179,14 @@ class RestartAudit:
 
     def on_send(self, machine: Machine, data: bytes) -> None:
         node = self._nodes.get(machine)
-        if node and node.is_ready and node.data.replication.leadership.state is LeaderState.WAITING:
+        if node is None or not node.is_ready:
+            return
+        if node.data.replication.guard.ahead:
             calls = sum(node.data.table.original[name].calls for name in (b"get", b"set", b"incr"))
             if self._calls_before.setdefault(node.process, calls) != calls:
-                self._fail("unconfirmed-leader", f"{node} serves before Sentinel has confirmed it")
+                self._fail("unconfirmed-leader", f"{node} serves although a replica should replace it")
+        else:
+            self._calls_before.pop(node.process, None)
 
 
 class SentinelAudit:

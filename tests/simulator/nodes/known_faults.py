@@ -36,29 +36,11 @@ class KnownFault(NamedTuple):
 
 
 KNOWN_FAULTS = {
-    "sentinel-needs-fast-replies": KnownFault(
-        "Sentinel drops a link after half its timeout, and with it the reply that would have come in time.",
-        lambda settings: settings.has_sentinels and settings.is_slow,
-        r"stalled: the drill \S+ fails: it has caused .*\+sdown",
-        r"\+sdown.*-sdown",
-    ),
     "promoted-replica-is-removed": KnownFault(
         "`del-node` removes a replica that has been promoted since the tool looked, which leaves its slots unserved.",
         lambda settings: settings.is_cluster,
         r"unavailable: ",
         r"leave (\w+)\n(?=.* removed node ).* \1  Failover election won",
-    ),
-    "stray-primary-outranks-the-real-one": KnownFault(
-        "A replica that is promoted by hand, and has a replica and a write, grants itself an epoch and wins with it.",
-        lambda settings: settings.has_sentinels,
-        r"lost-write: \w+ has taken over",
-        r"stray-primary (\w+)\n.*\+selected-slave",
-    ),
-    "restarted-primary-leads-without-sentinel": KnownFault(
-        "A restarted primary whose Sentinels are silent serves after a deadline, and overwrites later copies.",
-        lambda settings: settings.has_sentinels,
-        r"lost-write: (\w+) has taken over.*\n.*\n.*compared the copies",
-        r"Serving without its grant",
     ),
 }
 

@@ -19,6 +19,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 from . import checks
 from .bugs import BUGS
 from .faults import FAULTS, Injection
+from .faults.sentinel import keep_diverged_primary
 from .invariants import ElectionAudit, NodeAudit, RestartAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, INDEX, Load
 from .machine.disk import Directory
@@ -154,7 +155,7 @@ class Run:
         with self._load.running():
             self._inject_all(steps)
             world.timeline.note("", "[the faults have stopped]")
-            self._wait_until("unavailable", checks.find_unrecovered)
+            self._wait_until("unavailable", self._recover)
         self._wait_until("unavailable", self._repair, 0.2)
         self._settle()
         for node in world.nodes:
@@ -201,6 +202,11 @@ class Run:
                 return str(error)
 
         self._world.wait_until(kind, attempt, interval_s)
+
+    def _recover(self, world: World) -> str | None:
+        if world.sentinels:
+            keep_diverged_primary(world, self._truth)
+        return checks.find_unrecovered(world)
 
     def _settle(self) -> None:
         if self._world.sentinels:

@@ -87,7 +87,6 @@ _SMALL_LIMITS = {
     "persistence.rdb.load.READ_BYTES": 500,
     "persistence.rdb.writer.CHUNK_BYTES": 500,
     "replication.full_sync.PIPE_READ_BYTES": 500,
-    "replication.leadership.DEADLINE_MS": 3 * TIMEOUT_MS,
     "replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100,
     "replication.replica_link.STREAM_OUTPUT_HIGH_BYTES": 100,
     "storage.journal.backlog.BLOCK_MIN_BYTES": 256,
@@ -199,7 +198,6 @@ class Settings:
         return replace(
             self,
             directives=self.directives | times | {"hz": 2},
-            limits={name: value for name, value in self.limits.items() if "DEADLINE" not in name},
             sentinel=self.sentinel.slow_down(factor),
             timeout_ms=timeout_ms,
             slow_sync_s=sync_s,

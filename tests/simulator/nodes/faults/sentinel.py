@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
+from pyredis_cluster.node.replication.lineage import Conflict
 
-from ..world import Node
+from ..truth import Truth
+from ..world import Node, World
 from .injection import FAULTS, Injection, Steps, fault
 from .operations import shut_down
 
@@ -88,3 +90,17 @@ def stray_primary(run: Injection) -> Steps:
         )
     else:
         yield from FAULTS[rng.choice(["crash", "freeze"])].inject(run) or [None]
+
+
+def keep_diverged_primary(world: World, truth: Truth) -> None:
+    """Choose the primary's copy if a replica asks for an operator's choice, and no Sentinel is about to choose."""
+    if not all(node.is_ready for node in world.nodes) or any(each.monitor.is_urgent for each in world.sentinels):
+        return
+    links = [node.data.replication.link for node in world.data_nodes]
+    ports = {link.port for link in links if link and link.conflict is Conflict.DIVERGED}
+    for primary in world.data_nodes:
+        is_serving = not (primary.data.state.is_replica or primary.data.replication.guard.ahead)
+        if primary.address.port in ports and is_serving and truth.is_leader(primary):
+            world.timeline.note("", f"[the operator keeps the data of {primary}]")
+            truth.rules.on_forced(primary)
+            primary.call("REPLICAOF", "NO", "ONE")

@@ -11,14 +11,13 @@ from math import inf
 from typing import NamedTuple, Self
 
 from pyredis_cluster.gossip.model.member import ClusterNode
-from pyredis_cluster.node.replication.leadership import LeaderState
 from pyredis_cluster.node.sentinel.core.instances import DataServer
 from pyredis_cluster.node.server.data_node import DataNode
 
 from ..timeline import Timeline
 from ..world import Node, World
 from .copies import Copy, Report, Shard, Term
-from .history import Candidates, Version
+from .history import ROOT, Candidates, Version
 
 PLANNED = "Planned failovers, rolling restarts and slot migrations lose no acknowledged write."
 SYNCHRONOUS = "an acknowledged write survives as long as one in-sync copy does."
@@ -32,11 +31,11 @@ REQUIRED = "A copy may lead if it is *intact*, or if every *required* copy has r
 NO_DEADLINE = "waits only about one node timeout for a replica that is down, unless its files are missing"
 HANDOVER = "`SENTINEL FAILOVER` while the primary is reachable and not marked down | None"
 IN_SYNC = "Only a replica that has been in sync with it since it started is promoted"
-NO_SENTINEL_DEADLINE = "There is no deadline if the primary has persistence, but has come back empty"
 HAS_EPOCH = "A primary writes only under an epoch that it has won"
 STOPS = "after about 2 s; it has stopped by then"
 WAIT = "`WAIT 1 0` after a write returns once a replica has it."
-CONFIRMED = "until a Sentinel has [compared the copies](recovery.md#the-rule)."
+KEEPS = "A monitored replica does not give up later data for a primary that has restarted with less"
+REPLACES = "Sentinel promotes the replica with the latest data from before the restart."
 
 REPORT_WAIT_MS = 60
 """How long a replica must wait for the current positions of the other replicas."""
@@ -47,10 +46,13 @@ FORCE_S = 5
 
 
 class Claim(NamedTuple):
+    """A new leader must have what a copy has of the acknowledged history, or else of `history`."""
+
     copy: Copy
     candidates: Candidates
     reason: str
     is_on_disk: bool = False
+    history: Version | None = None
 
     @classmethod
     def for_all_of(cls, copy: Copy, reason: str) -> Self:
@@ -69,6 +71,19 @@ class _Selection(NamedTuple):
     reports: list[Report]
     leaders: list[Copy]
     is_forced: bool
+    is_primary_behind: bool
+
+
+class _Restart(NamedTuple):
+    """A primary has returned, and has `kept` a part of the history that was `acknowledged`."""
+
+    acknowledged: Version
+    kept: Version
+
+
+def _share(candidates: Candidates, history: Version) -> Version:
+    """Return how much of a history a copy certainly has."""
+    return min(map(history.meet, candidates), key=lambda each: each.depth, default=ROOT)
 
 
 class Rules:
@@ -89,6 +104,9 @@ class Rules:
     def may_drop_tail(self, winner: Copy) -> bool:
         """Return whether the writes that a new leader lacks need not be set aside."""
         return False
+
+    def check_full_sync(self, copy: Copy, before: Candidates) -> None:
+        """Check that a replica was allowed to give up what it had before."""
 
     def find_shard_id(self, data: DataNode) -> str:
         return ""
@@ -192,6 +210,8 @@ class SentinelRules(Rules):
         self._asked: dict[Node, list[Report]] = {}
         """What each copy held when a Sentinel began to compare them."""
         self._selections: dict[Copy, _Selection] = {}
+        self._restarts: list[_Restart] = []
+        """Those after a crash or with less data, since a primary was last chosen."""
         world.timeline.watchers[self] = None
 
     def on_change(self, timeline: Timeline) -> None:
@@ -211,7 +231,8 @@ class SentinelRules(Rules):
                 asked = self._asked[sentinel] if is_planned else reports
                 leaders = [each.copy for each in asked if each.copy.term is not None and each.copy.is_loaded]
                 selected = self._copies[self._find_node(failover.selected)]
-                self._selections[selected] = _Selection(reports, leaders, failover.is_forced)
+                is_behind = bool(group.primary.report.ahead)
+                self._selections[selected] = _Selection(reports, leaders, failover.is_forced, is_behind)
 
     def _find_node(self, server: DataServer) -> Node:
         return next(node for node in self._world.data_nodes if node.address.port == server.address.port)
@@ -220,8 +241,7 @@ class SentinelRules(Rules):
         groups = [each.monitor.group for each in self._world.sentinels if each.server and each.is_ready]
         self._latest = max(((each.config_epoch, each.primary.address.port) for each in groups), default=self._latest)
         epoch, port = self._latest
-        is_confirmed = copy.data.replication.leadership.state in (LeaderState.NONE, LeaderState.LEADING)
-        if port != copy.node.address.port or not is_confirmed:
+        if port != copy.node.address.port or copy.data.replication.guard.ahead:
             return None
         # SENTINEL FAILOVER "needs no majority".
         if (writer := self._writers.setdefault(epoch, copy.node)) is not copy.node and not self._has_operator_chosen:
@@ -232,7 +252,15 @@ class SentinelRules(Rules):
         if (old := shard.leader) is None:
             return
         if (selection := self._selections.pop(winner, None)) is None:
-            yield from self._list_restart_claims(shard, winner)
+            self._on_restart(shard, old, version)
+            return
+        restarts, self._restarts = self._restarts, []
+        if restart := self._find_undone(restarts, selection, version):
+            # "The writes that the primary has taken since its restart are set aside."
+            yield Claim(old, [restart.kept], REPLACES, history=restart.acknowledged)
+            for report in selection.reports:
+                if report.can_lead:
+                    yield Claim(report.copy, report.candidates, REPLACES, history=restart.acknowledged)
             return
         if old in selection.leaders:
             yield Claim(old, [shard.history.head], HANDOVER)
@@ -242,22 +270,37 @@ class SentinelRules(Rules):
         if not selection.is_forced and not _is_intact(winner, version, shard, selection.reports):
             yield Claim.for_all_of(self._copies[old.node], IN_SYNC)
 
-    def _list_restart_claims(self, shard: Shard, winner: Copy) -> Iterator[Claim]:
-        """Yield the claims on a primary that has restarted and is not replaced."""
-        is_unchosen = winner.data.replication.leadership.state is not LeaderState.LEADING
-        for copy in shard.members.values():
-            if winner.is_persistent and winner.has_loaded_nothing:
-                yield Claim.for_all_of(copy, NO_SENTINEL_DEADLINE)
-            elif is_unchosen or (copy.started_s < winner.started_s and self._is_up_for_all(copy)):
-                yield Claim.for_all_of(copy, CONFIRMED)
+    def _on_restart(self, shard: Shard, old: Copy, version: Version) -> None:
+        """A restarted primary serves at once. What it lacks must stay on the replicas."""
+        acknowledged = shard.history.acknowledged
+        if not (old.data.state.is_stopping and old.is_persistent and version.includes(acknowledged)):
+            self._restarts.append(_Restart(acknowledged, acknowledged.meet(version)))
 
-    def _is_up_for_all(self, copy: Copy) -> bool:
-        groups = [sentinel.monitor.group for sentinel in self._world.sentinels if sentinel.is_ready]
-        up = [
-            [self._find_node(each) for each in group.nodes if not (each.is_down or each.is_refusing)]
-            for group in groups
-        ]
-        return copy.is_loaded and all(copy.node in nodes for nodes in up)
+    @staticmethod
+    def _find_undone(restarts: list[_Restart], selection: _Selection, version: Version) -> _Restart | None:
+        """Return the restart that a failover to this version goes back to, if any."""
+        for restart in restarts:
+            if not restart.kept.includes(restart.acknowledged.meet(version)):
+                return restart
+        # A replica can also be ahead by what is no acknowledged write, such as a PING.
+        reached = [restart for restart in restarts if version.includes(restart.kept)]
+        return reached[-1] if reached and selection.is_primary_behind else None
+
+    def on_forced(self, node: Node) -> None:
+        """Record that an operator has chosen the data of the restarted primary."""
+        self._restarts.clear()
+
+    def check_full_sync(self, copy: Copy, before: Candidates) -> None:
+        source = copy
+        for _ in self._copies:
+            if link := source.data.replication.link:
+                source = next((each for each in self._copies.values() if each.node.address.port == link.port), source)
+        if source.has_been_replica or source in self._selections:
+            return  # A Sentinel or an operator has chosen it.
+        for history in (copy.shard.history.acknowledged, *(each.acknowledged for each in self._restarts)):
+            if not copy.may_include(required := _share(before, history)):
+                text = f"{copy} has replaced {required} with {copy.lowest} of {source}, which nobody has chosen"
+                self._world.timeline.fail("lost-write", f'{text}\nThe documentation says: "{KEEPS}"')
 
 
 def choose_rules(world: World, copies: dict[Node, Copy]) -> Rules:

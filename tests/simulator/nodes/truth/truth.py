@@ -148,6 +148,7 @@ class Truth:
         self._identify(copy)  # Another history can have the same content.
         if not before:
             return
+        self.rules.check_full_sync(copy, before)
         self._disks.check_set_aside(copy, before, [*self._shards.values()])
         required = min(map(copy.shard.history.acknowledged.meet, before), key=lambda version: version.depth)
         if self._world.settings.is_sync and not copy.may_include(required):
@@ -276,6 +277,8 @@ class Truth:
             self._extend(copy, None)
 
     def _check_claim(self, takeover: _Takeover, claim: Claim) -> None:
+        if claim.history is not None:
+            takeover = takeover._replace(acknowledged=claim.history, kept=claim.history.meet(takeover.version))
         shares = [takeover.acknowledged.meet(each) for each in claim.candidates]
         required = min(shares, key=lambda each: each.depth, default=ROOT)
         if takeover.kept.depth < required.depth:

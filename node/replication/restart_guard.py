@@ -1,0 +1,165 @@
+"""A monitored replica does not give up later data for a primary that has restarted with less.
+
+The replica sends its lineage before PSYNC, and the primary rejects a sync that would break the rule. If the replica
+can take its place, the primary also stops serving, so that any Sentinel fails over. Redis does not compare lineages,
+so a replica of Redis does that itself. docs/guides/sentinel.md describes the rule.
+"""
+
+from __future__ import annotations
+
+import logging
+from pathlib import PurePath
+from typing import Final, NamedTuple
+
+from ..execution.admission import Admission
+from ..execution.client import Client
+from ..execution.command import CHECK_ANY, Command
+from ..execution.context import NodeContext
+from ..execution.pubsub.channels import PubSub
+from ..host.files import write_atomically
+from ..host.system import HOST
+from ..protocol.errors import CommandError
+from .lineage import (
+    Branch,
+    Cause,
+    Conflict,
+    Lineage,
+    encode_branches,
+    find_conflict,
+    parse_branches,
+    read_lineage,
+    read_unix_s,
+)
+
+log = logging.getLogger("pyredis")
+
+HELLO_CHANNEL: Final = "__sentinel__:hello"
+"""Every Sentinel subscribes and publishes to this on the servers that it monitors."""
+AHEAD: Final = "ahead"
+"""The state in a primary's INFO of a replica that should replace it."""
+REPLICAS_MAX: Final = 1024
+
+_BEHIND_TEXT: Final = (
+    "This master has restarted with less data than a replica, and waits for Sentinel to replace it. "
+    "To keep its data instead, run REPLICAOF NO ONE."
+)
+
+
+class Claim(NamedTuple):
+    """What a monitored replica says about its data, with REPLCONF CLAIM.
+
+    Attributes:
+        is_stray: Whether Sentinel has taken it back from a primary that Sentinel had not announced.
+    """
+
+    lineage: Lineage
+    is_stray: bool = False
+    can_lead: bool = True
+
+    def encode(self) -> bytes:
+        branches, offset = self.lineage
+        return b"%b %d %d %d" % (encode_branches(branches), offset, self.is_stray, self.can_lead)
+
+    def find_conflict(self, primary: Lineage, unix_s: int) -> Conflict | None:
+        conflict = find_conflict(primary, self.lineage, unix_s, is_stray=self.is_stray)
+        return Conflict.DIVERGED if conflict and not self.can_lead else conflict
+
+    def find_conflict_with_redis(self, text: str, *, is_promoted: bool) -> Conflict | None:
+        """Compare with the INFO of a primary that does not understand claims."""
+        info = dict(line.partition(":")[::2] for line in text.splitlines())
+        try:
+            primary, unix_s = read_lineage(info, Cause.FAILOVER if is_promoted else Cause.START), read_unix_s(info)
+        except (KeyError, ValueError):
+            return None
+        # Redis's AOF has no offset, so every restart from it would look like a total loss.
+        is_unknown = info.get("aof_enabled") == "1" and ":keys=" in text and len(primary.branches) == 1
+        return None if is_unknown or info.get("role") != "master" else self.find_conflict(primary, unix_s)
+
+
+def parse_claim(text: bytes) -> Claim:
+    try:
+        branches, offset, is_stray, can_lead = text.split(b" ", 3)
+        return Claim(Lineage(parse_branches(branches), int(offset)), is_stray == b"1", can_lead == b"1")
+    except ValueError:
+        raise CommandError("Invalid REPLCONF claim") from None
+
+
+class RestartGuard:
+    """Knows whether Sentinel monitors this server, and applies the rule to the replicas that ask for a sync.
+
+    Attributes:
+        ahead: The replicas that should replace this primary. While there are any, it serves no data.
+    """
+
+    def __init__(self, context: NodeContext, pubsub: PubSub) -> None:
+        self.ahead: list[tuple[str, int]] = []
+        self._context = context
+        self._pubsub = pubsub
+        self._marker = PurePath(f"monitored-by-sentinel-{context.config.port or context.config.tls_port}")
+        """A restarted replica syncs before any Sentinel has reconnected, so a file has to remind it."""
+        self._was_monitored = self._is_saved = self._is_greeted = HOST.exists(self._marker)
+        self._started_s = self._dirty_at_start = 0
+
+    @property
+    def is_monitored(self) -> bool:
+        has_sentinels = self._is_greeted or self._pubsub.channels.count(HELLO_CHANNEL.encode()) > 0
+        return has_sentinels and not self._context.config.cluster_enabled
+
+    def mark_monitored(self) -> None:
+        if self._is_saved or self._context.config.cluster_enabled:
+            return
+        try:
+            write_atomically(self._marker, ())
+            self._is_saved = True
+        except OSError as error:
+            if not self._is_greeted:
+                log.warning("Cannot write %s: %s. A restart will forget Sentinel.", self._marker, error.strerror)
+        self._is_greeted = True
+
+    def on_start(self) -> None:
+        self._started_s, self._dirty_at_start = self._context.clock.real_unix_ms // 1000, self._context.keyspace.dirty
+
+    @property
+    def _written_until_s(self) -> int:
+        is_unchanged = self._context.keyspace.dirty == self._dirty_at_start and not self._context.state.is_replica
+        return self._started_s if is_unchanged else self._context.clock.real_unix_ms // 1000
+
+    def infer_claim(self, own: Lineage, replid: str, offset: int) -> Claim | None:
+        """Return the claim of a Redis replica, if the arguments of its PSYNC are enough to compare the copies."""
+        claim = Claim(Lineage((Branch.of(replid),), offset))
+        is_comparable = own.is_related(claim.lineage) or not any(branch.offset for branch in own.branches)
+        return claim if self._was_monitored and is_comparable else None
+
+    def admit_replica(self, own: Lineage, address: tuple[str, int], claim: Claim | None) -> None:
+        """Check a replica that asks for a sync, and raise CommandError if it must keep its data."""
+        conflict = claim.find_conflict(own, self._written_until_s) if claim else None
+        if conflict is None and address in self.ahead:  # It has lost its data, or an operator has given that up.
+            self._set_ahead([each for each in self.ahead if each != address])
+        elif conflict is Conflict.BEHIND and address not in self.ahead and not self._context.state.is_replica:
+            log.warning("%s The replica is %s:%d.", _BEHIND_TEXT, *address)
+            self._set_ahead([*self.ahead, address][-REPLICAS_MAX:])
+        if conflict:
+            raise CommandError(
+                "This master has restarted with less data than the replica. To overwrite the replica anyway, "
+                "run REPLICAOF NO ONE on the master.",
+                conflict,
+            )
+        if self.ahead:
+            raise CommandError(_BEHIND_TEXT, "MASTERDOWN")
+
+    def on_role_assigned(self) -> None:
+        self._set_ahead([])
+
+    def _set_ahead(self, replicas: list[tuple[str, int]]) -> None:
+        self.ahead = replicas
+        if replicas:
+            self._context.admission.add(Admission.BEHIND, CHECK_ANY, self._reject)
+        else:
+            self._context.admission.remove(Admission.BEHIND)
+
+    @staticmethod
+    def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        if command.name == "ping":  # Sentinels take MASTERDOWN as a sign of life.
+            return CommandError(_BEHIND_TEXT, Conflict.BEHIND)
+        uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
+        return CommandError(_BEHIND_TEXT, "MASTERDOWN") if uses_data or command.name == "sync" else None

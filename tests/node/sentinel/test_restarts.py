@@ -1,0 +1,240 @@
+"""A monitored replica keeps later data when its primary restarts with less, and what that rule does not cover."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from copy import deepcopy
+
+import pytest
+from pyredis_cluster.admin.sentinel import read_group
+from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.node.replication.lineage import RECENT_S
+
+from tests.node.sentinel.group import Group, is_writable, kill, request_failover, shut_down, simulated_group, with_seeds
+from tests.simulator.nodes.checks import find_unrecovered
+from tests.simulator.nodes.faults.sentinel import keep_diverged_primary
+from tests.simulator.nodes.machine.disk import Directory
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.settings import SentinelSettings
+from tests.simulator.nodes.truth import Truth
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+pytestmark = pytest.mark.exhaustive
+
+
+def start(world: World, node: Node) -> None:
+    wait_for(world, lambda: not node.is_running)
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+
+
+def follow(replica: Node, upstream: Node) -> None:
+    replica.call("REPLICAOF", upstream.address.host, upstream.address.port)
+
+
+def has_set_aside(node: Node, key: bytes) -> bool:
+    return any(key in file.data for name, file in node.machine.disk.root.walk() if "set-aside-" in name)
+
+
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_clean_restart_loses_nothing_to_a_stray_primary(world: World) -> None:
+    truth, (primary, stray, follower) = Truth(world), world.data_nodes
+    follower.call("REPLICAOF", stray.address.host, stray.address.port)
+    wait_for(world, lambda: follower.data.replication.link_up)
+    stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("SET", "stray", 1)
+    primary.call("SET", "later", 1)
+    world.scheduler.sleep(0.3)
+    with suppress(OperatorError):
+        primary.call("SHUTDOWN")
+    wait_for(world, lambda: not primary.is_running)
+    primary.start()
+    settle(world)
+    truth.check()
+    assert stray.call("MGET", "later", "stray") == [b"1", None]
+    assert has_set_aside(stray, b"stray")
+
+
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_stray_that_has_all_of_a_stopped_primary_does_not_replace_it(world: World) -> None:
+    primary, stray, follower = world.data_nodes
+    follow(follower, stray)
+    wait_for(world, lambda: follower.data.replication.link_up)
+    shut_down(primary)
+    stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("SET", "stray", 1)
+    start(world, primary)
+    primary.call("SET", "later", 1)
+    settle(world)
+    assert follower.call("MGET", "later", "stray") == [b"1", None]
+
+
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_old_snapshot_does_not_overwrite_a_replica_while_the_sentinels_are_frozen(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    primary.call("SAVE")
+    primary.call("SET", "later", 1)
+    settle(world)
+    replica.call("SAVE")
+    kill(primary)
+    kill(replica)
+    primary.start()
+    wait_for(world, lambda: primary.is_ready and primary.data.pubsub.channels.count(b"__sentinel__:hello"))
+    for sentinel in world.sentinels:
+        sentinel.process.freeze()
+    world.scheduler.sleep(12)
+    replica.start()
+    world.scheduler.sleep(1)
+    for sentinel in world.sentinels:
+        sentinel.process.thaw()
+    settle(world)
+    truth.check()
+    assert primary.call("GET", "later") == b"1"
+
+
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_primary_that_returns_behind_a_partition_loses_its_new_writes_and_sets_them_aside(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    primary.call("SET", "before", 1)
+    shut_down(primary)
+    assert world.timeline.wait_for_line("+selected-slave", 10)
+    leader = next(each for each in world.sentinels if each.machine is world.timeline.last_writer)
+    with world.partition([primary], [leader, replica]), world.partition([leader, replica], [primary]):
+        start(world, primary)
+        primary.call("SET", "cut-off", 1)
+        assert world.timeline.wait_for_line("+switch-master", 10)
+    settle(world)
+    truth.check()
+    assert primary.call("MGET", "before", "cut-off") == [b"1", None]
+    assert has_set_aside(primary, b"cut-off")
+
+
+def lose_a_write(world: World, *, is_empty: bool = False) -> None:
+    """Crash both servers, and start the primary without the key `later`."""
+    primary, replica = world.data_nodes
+    primary.call("SAVE")
+    files = Directory() if is_empty else deepcopy(primary.machine.disk.find("/data"))
+    primary.call("SET", "later", 1)
+    settle(world)
+    replica.call("SAVE")
+    kill(replica)
+    kill(primary)
+    primary.machine.disk.root.change({"data": files})
+    start(world, primary)
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+@pytest.mark.parametrize("restarts", [0, 3])
+@simulated(topology="sentinel", replicas=1, persistence="everysec")
+def test_new_writes_and_restarts_do_not_hide_a_loss(world: World, is_empty: bool, restarts: int) -> None:
+    primary, replica = world.data_nodes
+    lose_a_write(world, is_empty=is_empty)
+    primary.call("SET", "newer", "x" * 50_000)
+    for _ in range(restarts):
+        shut_down(primary)
+        start(world, primary)
+    replica.start()
+    settle(world)
+    assert primary.call("MGET", "later", "newer") == [b"1", None]
+    assert has_set_aside(primary, b"newer")
+
+
+@simulated_group(sentinels=1, quorum=1, replicas=1, persistence="rdb")
+def test_primary_without_new_writes_yields_however_late_the_replica_is(world: World) -> None:
+    primary, replica = world.data_nodes
+    lose_a_write(world)
+    world.scheduler.sleep(2 * RECENT_S)
+    replica.start()
+    settle(world)
+    assert primary.call("GET", "later") == b"1"
+
+
+@pytest.mark.parametrize("kept", [b"newer", b"later"])
+@simulated_group(sentinels=1, quorum=1, replicas=1, persistence="rdb")
+def test_operator_chooses_if_the_primary_has_long_been_taking_writes(world: World, kept: bytes) -> None:
+    primary, replica = world.data_nodes
+    lose_a_write(world)
+    primary.call("SET", "newer", 1)
+    world.scheduler.sleep(RECENT_S)
+    replica.start()
+    world.scheduler.sleep(30)
+    assert is_writable(primary) and replica.call("KEYS", "*") == [b"later"]
+    assert b"sync_conflict:diverged" in replica.call("INFO")
+    assert "REPLICAOF NO ONE" in str(read_group([each.address for each in world.nodes], world.access).list_problems())
+    if kept == b"newer":
+        follow(replica, primary)
+    else:
+        replica.call("REPLICAOF", "NO", "ONE")
+        follow(primary, replica)
+    world.scheduler.sleep(30)
+    settle(world)
+    assert primary.call("KEYS", "*") == [kept]
+    assert has_set_aside(replica, b"later") if kept == b"newer" else has_set_aside(primary, b"newer")
+
+
+@simulated(topology="sentinel", replicas=2)
+def test_end_of_a_chain_keeps_its_data_if_the_others_return_empty(world: World) -> None:
+    primary, middle, last = world.data_nodes
+    follow(last, middle)
+    primary.call("SET", "later", 1)
+    wait_for(world, lambda: last.call("GET", "later"))
+    for node in (middle, primary):
+        kill(node)
+    for node in (primary, middle):
+        node.start()
+    settle(world)
+    assert primary.call("GET", "later") == b"1"
+
+
+@simulated_group(persistence="always")
+def test_empty_primary_is_replaced_without_a_missing_copy_only_on_request(world: World) -> None:
+    primary, replica, _ = world.data_nodes
+    primary.call("SET", "later", 1)
+    world.scheduler.sleep(2)
+    for node in world.data_nodes:
+        kill(node)
+    primary.machine.disk.root.change({"data": Directory()})
+    for node in (primary, replica):
+        start(world, node)
+    assert not world.timeline.wait_for_line("+switch-master", 8)
+    request_failover(next(each for each in world.sentinels if each.monitor.failover))
+    assert world.timeline.wait_for_line("+switch-master", 5)
+    assert is_writable(replica) and replica.call("GET", "later")
+
+
+def restart_at_random(world: World) -> None:
+    """Stop servers at any point of a recovery, and let some return empty or old. The oracle checks the rest."""
+    truth, group = Truth(world), Group(world)
+    rng, backups = group.rng, {node: [Directory()] for node in group.servers}
+    for _ in range(4):
+        for _ in range(rng.randint(1, 3)):
+            with suppress(OperatorError):
+                rng.choice(group.servers).call("SAVE")
+            if rng.random() < 0.3:
+                request_failover(rng.choice(group.sentinels))
+            group.sleep(rng.choice([0, 0.3, 1.5]))
+            for node in (stopped := rng.sample(group.servers, rng.randint(1, len(group.servers)))):
+                rng.choice([kill, kill, shut_down])(node)
+                group.sleep(0.1)
+                kill(node)
+                backups[node].append(deepcopy(node.machine.disk.find("/data")))
+                if rng.random() < 0.25:
+                    node.machine.disk.root.change({"data": deepcopy(rng.choice(backups[node]))})
+                    truth.on_files_changed(node)
+            for node in rng.sample(stopped, len(stopped)):
+                group.sleep(rng.choice([0, 0.3, 2]))
+                start(world, node)
+        world.wait_until("unavailable", lambda: keep_diverged_primary(world, truth) or find_unrecovered(world))
+
+
+@with_seeds(0, 2, 40)
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_random_restarts_from_snapshots(world: World, seed: int) -> None:
+    restart_at_random(world)
+
+
+@with_seeds(0, 2, 40)
+@simulated(topology="sentinel", persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True))
+def test_random_restarts_in_old_roles(world: World, seed: int) -> None:
+    restart_at_random(world)
