@@ -378,8 +378,9 @@ class ClusterCore:
         if lag_ms > LATE_MS:
             self.clock.is_dirty = True
             self.clock.expected_tick_ms = now_ms
-            self.clock.record_delay(lag_ms)
             absence_max_ms = self.config.node_timeout_ms - self.detector.period_ms()
+            if lag_ms < absence_max_ms:
+                self.clock.record_delay(lag_ms)
             # A shorter stall is enough if this node was already isolated when it began.
             is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.view.majority()
             self.detector.shift_clocks(lag_ms)

@@ -24,10 +24,10 @@ from .topology import Member, NodeView, Topology, read_member
 from .waiting import describe_unjoined, describe_unready, describe_unsynced, wait_for_catalog, wait_until_members
 
 JOIN_TIMEOUT_S = 30.0
-FAILOVER_TIMEOUT_S = 30.0
+FAILOVER_TIMEOUT_S = 60.0
 # A node abandons a manual failover after 5 s. On slow machines it tries for longer, and ignores a repeated command.
 FAILOVER_REPEAT_S = 5.5
-FORGET_TIMEOUT_S = 10.0
+FORGET_TIMEOUT_S = 30.0
 SAVE_TIMEOUT_S = 1800.0
 
 

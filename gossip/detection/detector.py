@@ -421,6 +421,8 @@ class Detector:
         self._outbox.stats.record_round_trip(sender, trip_ms)
         if sender.ping_sent_ms != NEVER:  # A member that resumes answers many probes, but counts only once.
             self._clock.record_round_trip(trip_ms)
+            if not sender.failed and not self.evidence(sender):
+                self._clock.record_delay(trip_ms)
         sender.contact_at_ms = now_ms
         sender.answered, sender.answered_digest = sequence, message.digest
         if message.digest == self._view.digest:

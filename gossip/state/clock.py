@@ -24,6 +24,7 @@ class Clock:
         expected_tick_ms: When the driver has been asked to tick.
         round_trip_ms: The median of the latest probes. It rises with the cluster's load, but not with one slow member.
         delay_ms: The longest recent round trip to any member, or stall of this node, up to the node timeout.
+            An outage does not count, because it does not show that the machines are slow.
     """
 
     def __init__(self, config: ClusterConfig, now_ms: float) -> None:
@@ -37,12 +38,9 @@ class Clock:
     def record_round_trip(self, trip_ms: float) -> None:
         self._round_trips_ms = [*self._round_trips_ms[1:], trip_ms]
         self.round_trip_ms = sorted(self._round_trips_ms)[ROUND_TRIP_SAMPLES // 2]
-        self.record_delay(trip_ms)
 
     def record_delay(self, delay_ms: float) -> None:
         """Remember the longest delay, until none of at least half its length has occurred for a while."""
-        if delay_ms > 2 * self._config.node_timeout_ms:
-            return  # That was an outage. Even the two fsyncs of a save must not take so long.
         if self.now_ms - self._delay_seen_at_ms > DELAY_MEMORY_MS + DELAYS_PER_TIMEOUT * self.delay_ms:
             self.delay_ms = 0.0
         if 2 * delay_ms >= self.delay_ms:
@@ -51,7 +49,7 @@ class Clock:
 
     def back_off(self, timeout_ms: float) -> None:
         """Double a stretched timeout for the next attempt, in case of a delay that probes do not show."""
-        self.record_delay(min(2 * self.stretch_ms(timeout_ms), self.stretch_fully_ms(0)) / DELAYS_PER_TIMEOUT)
+        self.record_delay(2 * self.stretch_ms(timeout_ms) / DELAYS_PER_TIMEOUT)
 
     def stretch_ms(self, timeout_ms: float) -> float:
         """Lengthen a timeout that suits fast machines, if the delays that this node has seen need more."""

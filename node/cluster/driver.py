@@ -131,8 +131,10 @@ class CoreDriver:
     def _save(self, text: str, *, durable: bool) -> None:
         stats, started_ns = self.core.stats, HOST.monotonic_ns()
         self._file.save(text, durable=durable)
+        save_ms = (HOST.monotonic_ns() - started_ns) // 1_000_000
+        self.core.clock.record_delay(save_ms)
         was_slow, fsyncs = stats.fsync_ms >= SLOW_FSYNC_MS, 2 if durable else 1
-        stats.fsyncs_ms = [*stats.fsyncs_ms[1:], (HOST.monotonic_ns() - started_ns) // 1_000_000 // fsyncs]
+        stats.fsyncs_ms = [*stats.fsyncs_ms[1:], save_ms // fsyncs]
         if stats.fsync_ms >= SLOW_FSYNC_MS and not was_slow:
             self.report("warning", f"The disk is slow: an fsync takes {stats.fsync_ms} ms, which delays failovers.")
 

@@ -44,6 +44,8 @@ CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "func
 
 RELEASE_WAIT_MS = 500
 """How long writes wait for the source to release the slots. After that, writes to those slots are rejected."""
+FSYNCS_PER_RELEASE = 8
+"""Before the release arrives, both sides save nodes.conf up to twice."""
 
 
 class IncomingMigration:
@@ -268,7 +270,9 @@ class IncomingMigration:
         migrations = self._migrations
         try:
             self._require_claimable()
-            migrations.pause_writes(self.job, self._cluster.stretch_ms(RELEASE_WAIT_MS))
+            core = self._cluster.core  # A single recent stall is no reason to hold up the writes to all other slots.
+            usual_ms = FSYNCS_PER_RELEASE * core.stats.fsync_ms + int(2 * core.clock.round_trip_ms)
+            migrations.pause_writes(self.job, RELEASE_WAIT_MS + usual_ms)
             self._cluster.claim_slots(self.job.slots, epoch)
         except CommandError as error:
             migrations.resume_writes(self.job)

@@ -144,7 +144,7 @@ class OutgoingMigration:
         self._rate_limit = RateLimit(job.max_bytes_per_s)
         self._throttle = WriteThrottle()
         self._save: _SaveRequest | None = None
-        self._paused_since_ms = 0
+        self._paused_since_ms = self._answered_at_ms = 0
         self._epoch = 0
         """The epoch reserved for the target's claim."""
         self._is_taking_back = False
@@ -174,7 +174,7 @@ class OutgoingMigration:
     @property
     def _excess_bytes(self) -> int:
         """By how much the target is too far behind for the handoff."""
-        return self._behind_bytes - min(self._slowdown * HANDOFF_BACKLOG_BYTES, WINDOW_BYTES)
+        return self._behind_bytes - self._slowdown * HANDOFF_BACKLOG_BYTES
 
     @property
     def _is_rate_limited(self) -> bool:
@@ -212,13 +212,17 @@ class OutgoingMigration:
 
     def _check_timeout(self, timeout: _Timeout) -> float:
         """Return the milliseconds that are left, or raise _JobError. A failed target gets no extra time."""
-        is_alive = self.job.target_id not in self._cluster.core.failed
-        duration_ms = self._cluster.stretch_ms(timeout.duration_ms) if is_alive else timeout.duration_ms
-        if (left_ms := timeout.since_ms + duration_ms - self._clock.monotonic_ms) > 0:
-            return left_ms
+        core, (since_ms, duration_ms, explain) = self._cluster.core, timeout
+        is_alive, ends_ms = self.job.target_id not in core.failed, since_ms + duration_ms
         if is_alive:
-            self._cluster.core.clock.back_off(HANDOFF_TIMEOUT_MS)
-        raise _JobError(timeout.explain())
+            # A target that is working off the backlog is not silent. A new job would only have another backlog.
+            silent_at_ms = max(since_ms, self._answered_at_ms) + core.clock.stretch_ms(duration_ms)
+            ends_ms = min(silent_at_ms, since_ms + core.clock.stretch_fully_ms(duration_ms))
+        if ends_ms > self._clock.monotonic_ms:
+            return ends_ms - self._clock.monotonic_ms
+        if is_alive:
+            core.clock.back_off(HANDOFF_TIMEOUT_MS)
+        raise _JobError(explain())
 
     async def _until(self, condition: Callable[[], object], timeout: _Timeout | None = None) -> None:
         """Check a condition after each `wake`. If the check itself cancels the task, this does not return."""
@@ -383,6 +387,8 @@ class OutgoingMigration:
                     self.fail("the target replied to FINISH without a valid claim")
 
     def on_answered(self) -> None:
+        if self.job.state is JobState.PAUSED:
+            self._answered_at_ms = self._clock.monotonic_ms
         self._send_tail()
         self._throttle_writes()  # Only here, so that a target that has stopped answering slows no client.
         self.wake()

@@ -176,6 +176,7 @@ def test_expiry_does_not_hide_that_a_restarted_primary_is_behind(
     old_files = primary.read_files()
     with primary.connect() as link:
         assert link.pipeline([("INCR", KEY), ("WAIT", 1, 0)]) == [1, 1]
+    primary.call("CLUSTER", "SAVECONFIG")  # An older file may name the replica as a learner, too.
     primary.kill()
     # A peer's record is saved lazily, so nodes.conf may not list a new replica. The primary learns of it late.
     [saved] = primary.read_files("nodes.conf").values()

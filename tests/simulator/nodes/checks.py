@@ -83,6 +83,8 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
     }
     if data.config.cluster_enabled:
         core, sync_set = node.core, node.core.durability.set_of(node.core.myself)
+        if core.myself.is_primary and core.leadership.may_be_leading:
+            sync_set = core.leadership.chosen  # The known set may only have been proposed.
         in_sync = len(sync_set.in_sync_ids()) if sync_set else 0
         problems |= {
             f"is down: {core.health.reason}": not core.health.ok or not core.health.confirmed,

@@ -94,6 +94,8 @@ _SMALL_LIMITS = {
     "storage.types.rewrite.ELEMENTS_MAX": 4,
 }
 """Constants of node/ that a seed may lower, so that little data takes the paths of much (FoundationDB: knobs)."""
+_THROUGHPUT_LIMITS = ("incoming.READ_BYTES", "WINDOW_BYTES", "STREAM_OUTPUT_HIGH_BYTES")
+"""Slow seeds do not lower these. A link that carries 100 bytes per fsync or round trip would never catch up."""
 
 
 @dataclass(frozen=True)
@@ -198,6 +200,7 @@ class Settings:
         return replace(
             self,
             directives=self.directives | times | {"hz": 2},
+            limits={name: value for name, value in self.limits.items() if not name.endswith(_THROUGHPUT_LIMITS)},
             sentinel=self.sentinel.slow_down(factor),
             timeout_ms=timeout_ms,
             slow_sync_s=sync_s,

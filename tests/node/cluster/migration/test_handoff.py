@@ -10,11 +10,10 @@ from collections.abc import Callable
 import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.cluster.migration.outgoing import HANDOFF_TIMEOUT_MS
 
 from tests.support.processes import wait_until
 
-from .lab import SOCKET_TIMEOUT_S, TAG_OF_SLOT, Lab
+from .lab import HEAL_TIMEOUT_S, SOCKET_TIMEOUT_S, TAG_OF_SLOT, Lab
 
 pytestmark = pytest.mark.system
 
@@ -157,8 +156,8 @@ def test_writes_resume_when_the_target_freezes_in_the_handoff(lab: Lab, stage: t
 
 def test_finish_that_arrives_after_the_take_back_has_no_effect(lab: Lab) -> None:
     released = threading.Event()
-    lab.tap(lab.target).on(b"FINISH", lambda: released.wait(2 * HANDOFF_TIMEOUT_MS / 1000) and None)
-    lab.load()
+    lab.tap(lab.target).on(b"FINISH", lambda: released.wait(HEAL_TIMEOUT_S) and None)
+    lab.load(HEAL_TIMEOUT_S)  # A busy machine stretches the pause.
     lab.migrate()
     state = lab.wait_until_state(*ENDED)
     released.set()
