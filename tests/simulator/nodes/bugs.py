@@ -106,7 +106,7 @@ BUGS = {
     "unsaved-vote": Bug("cluster.driver:CoreDriver._persist", "effect.durable", "False", _has_shards),
     "stale-aof": Bug(
         "server.startup:Loader._compare_files",
-        "find_latest(files, rdb_path)",
+        "both.find_latest()",
         "Latest.EITHER",
         lambda settings: settings.has_aof and settings.topology == "standalone",
         "pause-aof",
