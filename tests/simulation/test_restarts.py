@@ -242,3 +242,17 @@ def test_reset_replica_stays_empty(world: World) -> None:
     replica.call("CLUSTER", "RESET")
     names = [name for name, _ in disk.root.walk() if name.endswith("incr.aof")]
     assert any(b"FLUSHALL" in disk.read_synced(f"/data/appendonlydir/{name}") for name in names)
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_trimmed_tail_cannot_return_and_make_the_aof_look_later_than_a_snapshot(world: World) -> None:
+    [node] = world.nodes
+    node.call("SET", "key", 1)
+    node.machine.cut_power()
+    disk = node.machine.disk
+    [path] = (f"{DATA_DIRECTORY}/appendonlydir/{name}" for name, _ in disk.root.walk() if name.endswith("incr.aof"))
+    put_file(disk, path, read_file(disk, path) + b"#CRC")
+    node.arguments += ["--appendonly", "no"]
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    assert disk.read_synced(path) == read_file(disk, path) and not read_file(disk, path).endswith(b"#CRC")

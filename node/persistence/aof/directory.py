@@ -162,6 +162,7 @@ class AofFiles:
     def trim(self, entry: FileEntry, size: int) -> None:
         """Remove a torn tail. Raises OSError."""
         HOST.truncate(self.path(entry), size)
+        sync_path(self.path(entry))  # A snapshot records the new size, and would lose to a longer AOF.
 
     def size(self, entry: FileEntry | None) -> int:
         """Return the file's size in bytes, or 0 if `entry` is None or the file is missing."""
