@@ -24,7 +24,7 @@ from ..state.outbox import Outbox
 from ..state.registry import Registry
 
 STEP_TIMEOUT_MS = 5000
-"""A source that still answers after a reservation and a handoff would both have timed out never used the epoch."""
+"""Outlasts a reservation, and also a handoff. A source that still answers after both never used the epoch."""
 
 
 @dataclass(frozen=True, slots=True)

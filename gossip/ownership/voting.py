@@ -1,7 +1,7 @@
 """The voter's side of elections and epoch reservations.
 
 A node votes once per epoch, saves the vote before sending it, and votes only for a requester whose slots match its
-own slot map. Votes may be cast out of epoch order, so that hundreds of elections can run at once.
+own slot map. Votes for different shards may be out of epoch order, so that hundreds of elections can run at once.
 
 Only the highest voted epoch is saved. A restarted node therefore waits until it is confirmed, and then votes only
 above every epoch that it may have forgotten.
