@@ -141,7 +141,9 @@ def _find_lossy_restart(primary: Lineage, replica: Lineage, *, is_stray: bool) -
     if not primary.is_related(replica):
         return restart if replica.offset > restart.offset else None
     has_more = reached > kept or (reached == kept < replica.offset and not is_stray)
-    return restart if has_more and restart is since[0] else None
+    # 1. B is promoted by hand, while A leads. 2. Both restart in old roles, with A as B's replica. B is not chosen.
+    is_chosen = find_failover_s(since) >= 0 or (is_stray and chosen_s >= 0)
+    return restart if has_more and not is_chosen else None
 
 
 def find_failover_s(branches: Branches) -> int:
