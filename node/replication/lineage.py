@@ -134,12 +134,13 @@ def _find_lossy_restart(primary: Lineage, replica: Lineage, *, is_stray: bool) -
     if not since:
         return None
     restart = since[0] if since[0] in restarts else restarts[0]
-    # 1. A saves. 2. It is replaced, and the group goes on writing. 3. A returns as a primary with that file.
+    # 1. A saves. 2. The group goes on from another copy. 3. A returns as a primary with that file.
     chosen_s = max((each.unix_s for each in since if each.cause is not Cause.START), default=-1)
-    if not is_stray and replica.offset > reached and find_failover_s(own) > chosen_s:
-        return restart
+    continued_s = max((each.unix_s for each in own if each.cause is not Cause.MANUAL and not is_stray), default=-1)
     if not primary.is_related(replica):
-        return restart if replica.offset > restart.offset else None
+        return restart if replica.offset > restart.offset or continued_s > max(chosen_s, since[0].unix_s) else None
+    if replica.offset > reached and continued_s > chosen_s:
+        return restart
     has_more = reached > kept or (reached == kept < replica.offset and not is_stray)
     # 1. B is promoted by hand, while A leads. 2. Both restart in old roles, with A as B's replica. B is not chosen.
     is_chosen = find_failover_s(since) >= 0 or (is_stray and chosen_s >= 0)

@@ -29,6 +29,8 @@ def lineage(text: str) -> Lineage:
         pytest.param("a-0-s c-50-s 50", "a-0-s b-50-s 60", Conflict.BEHIND, id="same file twice"),
         pytest.param("a-0-s b-50-f c-60-s 60", "a-0-s 900", None, id="tail that a failover has dropped"),
         pytest.param("a-0-s c-50-s 50", "a-0-s b-40-m 900", None, id="stray"),
+        pytest.param("a-0-s c-50-s 50", "a-0-s b-40-s 45", Conflict.DIVERGED, id="two different old files"),
+        pytest.param("b-50-s 50", "a-0-f 40", None, id="Redis has freed its backlog"),
         pytest.param("a-0-s b-40-m c-50-s 50", "a-0-s 900", Conflict.DIVERGED, id="restarted stray"),
         pytest.param("a-0-s c-50-s 50", "a-0-s b-40-f 45", Conflict.DIVERGED, id="replaced primary"),
         pytest.param("b-0-m 0", "a-0-s 50", None, id="chosen by an operator"),
