@@ -33,6 +33,8 @@ EPOCH_STEP_MAX: Final = 256
 """The step is random, because two proposers that ask for the same epoch both lose."""
 RETRY_MS: Final = 10.0
 RETRY_MAX_MS: Final = 2000.0
+BACKOFF_FACTOR: Final = 4
+"""A whole change takes about this many times as long as the round in which a proposer loses."""
 SETTLE_PER_MEMBER_MS: Final = 10.0
 ABANDONED_MS: Final = 3000.0
 """How long a proposer may be silent before the members that hold its proposal finish the change."""
@@ -241,7 +243,8 @@ class CatalogAgreement:
 
     def _back_off(self) -> None:
         """Yield to a rival. The wait grows with the time spent so far, until one proposer has enough to finish."""
-        wait_ms = self._clock.stretch_ms(min(RETRY_MS + self._clock.now_ms - self._wanted_since_ms, RETRY_MAX_MS))
+        spent_ms = self._clock.now_ms - self._wanted_since_ms
+        wait_ms = min(RETRY_MS + BACKOFF_FACTOR * spent_ms, self._clock.stretch_ms(RETRY_MAX_MS))
         self._become_idle(wait_ms * (0.5 + self._rng.random()))
         self._wait_for_proposer()
 

@@ -12,7 +12,7 @@ from tests.node.cluster.test_catalog import INDEX, kill, start
 from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, read_version
 from tests.simulator.nodes.faults.membership import add
 from tests.simulator.nodes.faults.state_files import CATALOG_FILE, put_file, read_file
-from tests.simulator.nodes.script import settle
+from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
@@ -145,3 +145,19 @@ def test_concurrent_changes_all_succeed(world: World, slow_s: float) -> None:
     for thread in [world.operator.spawn("catalog", partial(change, node)) for node in world.data_nodes]:
         thread.join()
     assert read_version(world.data_nodes[0]) == (4 if slow_s else 40)
+
+
+@pytest.mark.parametrize("slow_s", [0.0, 0.4])
+@simulated(topology="cluster", shards=3, replicas=0, directives={"cluster-require-full-coverage": "no"})
+def test_restarted_primary_serves_while_the_catalog_keeps_changing(world: World, slow_s: float) -> None:
+    def keep_changing(node: Node) -> None:
+        while True:
+            node.call("CATALOG", "SET", "hz", 20, timeout_ms=130_000)
+
+    *others, restarted = world.data_nodes
+    kill(restarted)
+    for node in others:
+        world.operator.spawn("catalog", partial(keep_changing, node))
+    wait_for(world, lambda: read_version(others[0]) > 3)
+    restarted.start()
+    wait_for(world, lambda: restarted.is_ready and restarted.core.health.ok)

@@ -69,7 +69,7 @@ class Swarm:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Send a new mix of commands during the block, and wait for the last pipelines after it."""
-        mix = Mix.choose(self._rng, wipes_databases=self._wipes_databases)
+        self._mix = mix = Mix.choose(self._rng, wipes_databases=self._wipes_databases)
         self._world.timeline.note("", f"[the swarm uses {mix}]")
         self._is_running = True
         placed = zip(cycle(self._world.applications), self._lanes)
@@ -94,6 +94,10 @@ class Swarm:
             if self._is_running and not lane.due:
                 scheduler.wait_for_change(lane, rng.uniform(0, IDLE_PAUSE_MAX_S) * self._world.settings.slowdown)
             scheduler.sleep(rng.uniform(0, rng.choice(BUSY_PAUSES_MAX_S)))
+
+    def stop_changing_indexes(self) -> None:
+        """Slow machines finish one change after the next has begun, so they would never all have the same state."""
+        self._mix.rare_templates[:] = [each for each in self._mix.rare_templates if "create-index" not in each]
 
     def burst(self) -> None:
         """Write to some of the slots, because a fault is about to begin."""
