@@ -19,7 +19,7 @@ ID_PREFIX_LENGTH: Final = 12
 RECENT_S: Final = 60
 """Only an operator may undo the writes of a primary that restarted longer ago. No data is given up when this ends."""
 
-_BRANCH: Final = re.compile(r"(\w{1,12})-(\d{1,19})-([sfm])-(\d{1,12})", re.ASCII)
+_BRANCH: Final = re.compile(r"(\w{1,12})-(\d{1,19})-([sfem])-(\d{1,12})", re.ASCII)
 
 
 class Cause(enum.StrEnum):
@@ -28,6 +28,8 @@ class Cause(enum.StrEnum):
     START = "s"
     """It has started in that role, so nobody has chosen its data."""
     FAILOVER = "f"
+    EMPTY = "e"
+    """A failover to a server without keys, which decides nothing about a history that this server never had."""
     MANUAL = "m"
     """An operator has run REPLICAOF NO ONE."""
 
@@ -84,6 +86,11 @@ class Lineage(NamedTuple):
         """The branches since a primary was last chosen."""
         return tuple(takewhile(lambda branch: branch.cause is Cause.START, reversed(self.branches)))[::-1]
 
+    @property
+    def unchosen(self) -> Branches:
+        """The branches since a primary with keys was last chosen."""
+        return tuple(takewhile(lambda each: each.cause in (Cause.START, Cause.EMPTY), reversed(self.branches)))[::-1]
+
     def includes(self, replid: str, offset: int) -> bool:
         """Return whether it has the writes of a replication ID up to `offset`."""
         other = Lineage((Branch.of(replid),), offset)
@@ -128,7 +135,8 @@ def _find_lossy_restart(primary: Lineage, replica: Lineage, *, is_stray: bool) -
 
     `is_stray` means that Sentinel has decided against the replica's own branches.
     """
-    if not (restarts := primary.restarts):
+    # 1. A and B return empty. 2. Redis's Sentinel promotes B. 3. C returns with the data, and must not copy B.
+    if not (restarts := primary.restarts if primary.is_related(replica) else primary.unchosen):
         return None
     (kept, since), (reached, own) = primary.split(replica), replica.split(primary)
     if not since:
@@ -149,7 +157,7 @@ def _find_lossy_restart(primary: Lineage, replica: Lineage, *, is_stray: bool) -
 
 def find_failover_s(branches: Branches) -> int:
     """Return the Unix time of the last failover, or -1. Nothing else orders two failovers from the same history."""
-    return max((each.unix_s for each in branches if each.cause is Cause.FAILOVER), default=-1)
+    return max((each.unix_s for each in branches if each.cause in (Cause.FAILOVER, Cause.EMPTY)), default=-1)
 
 
 def find_conflict(primary: Lineage, replica: Lineage, unix_s: int, *, is_stray: bool) -> Conflict | None:

@@ -259,12 +259,11 @@ class Replication:
 
     def promote(self, cause: Cause = Cause.FAILOVER) -> None:
         """Become a primary whose data has been chosen, so that replicas with later data give that up."""
-        # 1. All servers crash. 2. Redis's Sentinel promotes an empty replica. The others must not copy it.
-        if cause is Cause.FAILOVER and not self.offset:
-            cause = Cause.START
+        if cause is Cause.FAILOVER and not any(map(len, self.context.keyspace.databases)):
+            cause = Cause.EMPTY
         if self.link is not None:
             self._leave_primary(self.link, cause)
-        elif self.lineage.restarts:
+        elif self.lineage.unchosen:
             self.branches = (*self.branches[:-1], self.branches[-1]._replace(cause=cause))
             if self.guard.is_monitored:
                 self.primary.open_backlog()

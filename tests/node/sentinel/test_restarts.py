@@ -8,7 +8,7 @@ from copy import deepcopy
 import pytest
 from pyredis_cluster.admin.sentinel import read_group
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.node.replication.lineage import RECENT_S
+from pyredis_cluster.node.replication.lineage import RECENT_S, Branch, Cause, Conflict, Lineage, find_conflict
 
 from tests.node.sentinel.group import Group, is_writable, kill, request_failover, shut_down, simulated_group, with_seeds
 from tests.simulator.nodes.checks import find_unrecovered
@@ -238,3 +238,28 @@ def test_random_restarts_from_snapshots(world: World, seed: int) -> None:
 @simulated(topology="sentinel", persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True))
 def test_random_restarts_in_old_roles(world: World, seed: int) -> None:
     restart_at_random(world)
+
+
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_hellos_are_not_later_data(world: World) -> None:
+    primary, replica = world.data_nodes
+    primary.call("SET", "saved", 1)
+    settle(world)
+    primary.call("CONFIG", "SET", "save", "")
+    primary.call("SAVE")
+    world.scheduler.sleep(2.5)
+    replica.process.freeze()
+    kill(primary)
+    start(world, primary)
+    primary.call("SET", "new", 1)
+    replica.process.thaw()
+    settle(world)
+    assert replica.call("MGET", "saved", "new") == [b"1", b"1"]
+
+
+def test_failover_to_an_empty_server_is_a_choice_only_within_its_own_history() -> None:
+    restart = Branch("restart", 0, Cause.START, 100)
+    promoted = Lineage((restart, Branch("promotion", 500, Cause.EMPTY, 105)), 900)
+    good_copy = Lineage((Branch("original", 0, Cause.START, 1),), 300)
+    assert find_conflict(promoted, good_copy, 110, is_stray=False) is Conflict.BEHIND
+    assert find_conflict(promoted, Lineage((restart,), 700), 110, is_stray=False) is None
