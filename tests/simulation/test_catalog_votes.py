@@ -13,7 +13,7 @@ from tests.simulator.nodes.catalog import CatalogChanges, has_accepted_change, r
 from tests.simulator.nodes.faults.membership import add
 from tests.simulator.nodes.faults.state_files import CATALOG_FILE, put_file, read_file
 from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.world import Node, World
+from tests.simulator.nodes.world import NODES_FILE, Node, World
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.exhaustive
@@ -161,3 +161,25 @@ def test_restarted_primary_serves_while_the_catalog_keeps_changing(world: World,
     wait_for(world, lambda: read_version(others[0]) > 3)
     restarted.start()
     wait_for(world, lambda: restarted.is_ready and restarted.core.health.ok)
+
+
+@three_nodes
+def test_change_that_a_restored_volume_has_undone_is_a_problem_until_the_next_one(world: World) -> None:
+    first, restored, absent = world.data_nodes
+    first.call("CATALOG", "CREATE")
+    volume = {path: read_file(restored.machine.disk, path) for path in (CATALOG_FILE, NODES_FILE)}
+    kill(absent)
+    first.call("CATALOG", "SET", "users", "", timeout_ms=5000)
+    kill(first, restored)
+    for path, content in volume.items():
+        put_file(restored.machine.disk, path, content)
+    restored.start()
+    absent.start()
+    world.scheduler.sleep(2)
+    for hz in (20, 30):
+        absent.call("CATALOG", "SET", "hz", hz, timeout_ms=5000)
+    first.start()
+    wait_for(world, lambda: first.is_ready and read_version(first) == 3)
+    assert b"a majority has lost" in first.call("CATALOG", "STATUS")[1][0]
+    first.call("CATALOG", "SET", "users", "")
+    assert first.call("CATALOG", "STATUS")[1] == []

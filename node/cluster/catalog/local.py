@@ -54,6 +54,7 @@ class LocalCatalog:
 
     Attributes:
         problem: Why this node is behind, or "".
+        lost_changes: The summaries of the changes that the current version has undone, although no node was removed.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class LocalCatalog:
         on_learned: Callable[[], None],
     ) -> None:
         self.problem = ""
+        self.lost_changes: list[str] = []
         self._driver = driver
         self._reactor = reactor
         self._streams = streams
@@ -108,6 +110,7 @@ class LocalCatalog:
         """Apply, save and announce a later version or proposal."""
         before, self._held = self.catalog, holding
         if holding.catalog.stamp != before.stamp:
+            self._report_lost_changes(before)
             self._on_learned()
         self._save()
         self._held_since_ms = self._driver.now_ms()
@@ -179,16 +182,17 @@ class LocalCatalog:
             return f"has fetched an outdated catalog from {source.label}"
         if not self._may_hold(fetched):
             return f"needs a cluster secret to take a catalog with users or passwords. {REMEDY}"
-        self._report_lost_changes(fetched.catalog)
         self.hold(fetched)
         return ""
 
-    def _report_lost_changes(self, later: Catalog) -> None:
-        own, history = self.catalog.stamp, self.catalog.history
-        if own.origin == later.stamp.origin and later.stamp.version < own.version + HISTORY_MAX:
-            for change_id in takewhile(lambda each: each not in later.history, reversed([*history])):
-                text = f"A majority has lost this change of the catalog. Repeat it: {history[change_id]}."
-                self._driver.report("warning", text)
+    def _report_lost_changes(self, before: Catalog) -> None:
+        old, new = before.stamp, self.catalog.stamp
+        is_comparable = old.origin == new.origin and new.version < old.version + HISTORY_MAX
+        missing = takewhile(lambda each: each not in self.catalog.history, reversed([*before.history]))
+        lost = [before.history[each] for each in missing if is_comparable]
+        for summary in lost:
+            self._driver.report("warning", f"A majority has lost this change of the catalog. Repeat it: {summary}.")
+        self.lost_changes = lost if old.removals == new.removals else []
 
     async def _call(self, node: ClusterNode, known: CatalogStamp) -> Any:
         """Return the fields of a member's holding, or None. The catalog is None if it is the known one."""
@@ -288,6 +292,8 @@ class LocalCatalog:
             sentences.append(f"This node {self.problem}")
         elif not core.catalog.has_caught_up:
             sentences.append(f"This node {NOT_CAUGHT_UP}")
-        elif not core.failed and not core.health.is_isolated:
+        elif silent := [node for node in core.nodes.values() if node.failed or node.suspected]:
+            sentences.append(f"{len(silent)} of the nodes did not answer. Start them, or remove them with del-node")
+        else:
             sentences.append(_HINT)
         return CommandError(". ".join(sentences), "NOQUORUM")

@@ -242,6 +242,8 @@ class CatalogService:
         yield from filter(None, [self._local.problem, FROZEN * self._local.is_frozen])
         if self._driver.core.health.is_catching_up and not self._driver.core.catalog.has_caught_up:
             yield NOT_CAUGHT_UP
+        for summary in self._local.lost_changes:
+            yield f"had a change of the catalog that a majority has lost. Repeat it: {summary}"
         for name, reason in (self._settings.errors | self.users.errors | self._metadata.errors).items():
             yield f"cannot apply {name}: {reason}"
 

@@ -16,7 +16,8 @@ from .model import Catalog, Change, Holding, pack, unpack
 SUFFIX: Final = ".catalog"
 DAMAGE_REMEDY: Final = (
     "Replace it with a copy from a member that is up to date. Or delete it, and start this node once with "
-    "--cluster-allow-data-loss yes: the node then has only the users of its config file until it reaches such a member."
+    "--cluster-allow-data-loss yes. If the cluster has passwords, also give it --requirepass, because it has none of "
+    "the catalog's until it reaches such a member."
 )
 
 
