@@ -30,8 +30,8 @@ CALL_TIMEOUT_MS = 3_000.0
 COMMANDS_PER_TIMEOUT = 256
 # These subcommands of CLUSTER may wait for fsyncs or for other nodes, and get the default timeout several times.
 _SAVING_SUBCOMMANDS = (
-    "ADDSLOTS", "ADDSLOTSRANGE", "BUMPEPOCH", "DELSLOTS", "FAILOVER", "FORGET", "MEET", "REPLICATE", "RESET",
-    "SET-CONFIG-EPOCH", "SETSLOT",
+    "ADDSLOTS", "ADDSLOTSRANGE", "BUMPEPOCH", "DELSLOTS", "FAILOVER", "FORGET", "GETSLOTMIGRATIONS", "MEET",
+    "MIGRATESLOTS", "REPLICATE", "RESET", "SET-CONFIG-EPOCH", "SETSLOT",
 )  # fmt: skip
 _SAVING_TIMEOUTS = 5
 # Limits the replies that the node and this process buffer.
