@@ -28,6 +28,10 @@ class FileLock:
         self._directive = directive
         self._fd: int | None = None
 
+    @property
+    def is_held(self) -> bool:
+        return self._fd is not None
+
     def acquire(self, path: PurePath) -> None:
         """Own `path` in place of any earlier file, or raise FileInUseError.
 

@@ -137,7 +137,10 @@ class AofLoad:
         if entry.kind == BASE and files.manifest.increments:
             return files.size(entry)
         size = inventory.read_synced_size(files.manifest_path, entry)
-        if size is None or size > files.size(entry):  # An operator may shorten the file, as in Redis.
+        if size is not None and size > files.size(entry):  # An operator may shorten the file, as in Redis.
+            log.warning("%s has been shortened, and lacks writes: %d bytes had been synced.", entry.name, size)
+            size = None
+        if size is None:
             return 0 if self._first_with_id or files.synced_sizes else None
         return size
 

@@ -186,11 +186,12 @@ class AofRewriter:
     def _retry_if_first(self) -> None:
         """Start over after a rewrite has failed to create the AOF."""
         if self._file.is_waiting:
-            temporary = self._file.files.temporary_increment
-            log.info("Removing the temp incr aof file %s in the background", temporary.name)
+            files = self._file.files
             self._file.discard()
-            with contextlib.suppress(OSError):
-                HOST.unlink(temporary)
+            if files.lock.is_held:  # Otherwise the file is that of another node in this directory.
+                log.info("Removing the temp incr aof file %s in the background", files.temporary_increment.name)
+                with contextlib.suppress(OSError):
+                    HOST.unlink(files.temporary_increment)
             self.scheduled = True
 
     def _install(self, temp_path: PurePath) -> None:

@@ -106,6 +106,17 @@ def test_nodes_that_share_a_directory_keep_their_own_data(processes: Processes, 
         node.stop()
 
 
+def test_node_without_the_lock_leaves_a_new_aof_alone(processes: Processes) -> None:
+    owner = processes.node(rdb_key_save_delay="100000000")
+    rival = processes.node(dir=str(owner.directory))
+    owner.call("SET", "k", "v")
+    owner.call("CONFIG", "SET", "appendonly", "yes")
+    with pytest.raises(ResponseError):
+        rival.call("CONFIG", "SET", "appendonly", "yes")
+    assert (owner.directory / "appendonlydir/temp-appendonly.aof.incr").exists()
+    owner.call("CONFIG", "SET", "appendonly", "no")
+
+
 def test_child_of_a_killed_node_holds_no_lock(processes: Processes) -> None:
     node = processes.node(appendonly="yes", save="3600 1", rdb_key_save_delay="100000000")
     node.call("SET", "k", "v")
