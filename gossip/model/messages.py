@@ -73,40 +73,15 @@ class Kind(IntEnum):
     CATALOG_VOTE = 33
 
 
-KIND_NAMES = {
-    Kind.PING: "ping",
-    Kind.PONG: "pong",
-    Kind.MEET: "meet",
-    Kind.MEET_PONG: "meet-pong",
-    Kind.PING_REQ: "ping-req",
-    Kind.RELAY: "relay",
+KIND_NAMES = {kind: kind.name.lower().replace("_request", "_req").replace("_", "-") for kind in Kind} | {
     Kind.GOSSIP: "update",
     Kind.REPORT: "fail-report",
-    Kind.AUTH_REQUEST: "auth-req",
-    Kind.AUTH_ACK: "auth-ack",
-    Kind.AUTH_NACK: "auth-nack",
     Kind.MF_START: "mfstart",
     Kind.MF_OFFSET: "mfoffset",
     Kind.MF_CANCEL: "mfcancel",
-    Kind.CHALLENGE: "challenge",
-    Kind.PROOF: "proof",
-    Kind.EPOCH_REQUEST: "epoch-req",
     Kind.MF_REQUEST: "mfrequest",
-    Kind.BUSY: "busy",
-    Kind.PREPARE: "prepare",
-    Kind.PROMISE: "promise",
-    Kind.SYNC_PROPOSE: "sync-propose",
-    Kind.SYNC_ACCEPTED: "sync-accepted",
-    Kind.NOMINATE: "nominate",
-    Kind.CLAIM_REQUEST: "claim-req",
-    Kind.CLAIM_ANSWER: "claim-answer",
-    Kind.LEASE_REQUEST: "lease-req",
-    Kind.LEASE_GRANT: "lease-grant",
-    Kind.KEYS_REQUEST: "keys-req",
-    Kind.KEYS_ANSWER: "keys-answer",
-    Kind.CATALOG_REQUEST: "catalog-req",
-    Kind.CATALOG_VOTE: "catalog-vote",
 }
+"""The names in CLUSTER INFO, such as `auth-req` for AUTH_REQUEST."""
 
 BODIES: dict[int, tuple[type, ...]] = {
     Kind.PING: (int, bytes),  # sequence, padding to the size of a PONG

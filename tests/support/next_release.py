@@ -22,7 +22,6 @@ INSERTIONS = {
     },
     "gossip/model/messages.py": {
         "    PING = 0": "; HINT = 100; GREETING = 101",
-        'Kind.PING: "ping",': 'Kind.HINT: "hint", Kind.GREETING: "greeting",',
         "Kind.BUSY: (),": "Kind.HINT: (str,), Kind.GREETING: (),",
         "copy.offset, copy.flags": ", 7",
         "            message.body": ' + ("body",)',
