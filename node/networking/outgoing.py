@@ -75,25 +75,6 @@ class Outgoing:
         carries_data: The connection reads or changes this node's data, so it is not served during a busy script.
     """
 
-    __slots__ = (
-        "_candidates",
-        "_connector",
-        "_lookup",
-        "_output_max_bytes",
-        "_reactor",
-        "_sock",
-        "_watching",
-        "address",
-        "carries_data",
-        "connected",
-        "fd",
-        "last_received_ms",
-        "on_drained",
-        "output",
-        "owner",
-        "reading",
-    )
-
     def __init__(
         self,
         connector: Connector,

@@ -38,29 +38,6 @@ _NOT_ENOUGH_REPLICAS = CommandError("Not enough good replicas to write.", "NOREP
 class PrimarySide:
     """Serves this node's replicas. The backlog is created when the first one connects."""
 
-    __slots__ = (
-        "_acks_wanted",
-        "_all_links",
-        "_backlog_needed_at_ms",
-        "_blocking",
-        "_clock",
-        "_config",
-        "_context",
-        "_journal",
-        "_last_ping_ms",
-        "_replication",
-        "_waiting_since_ms",
-        "backlog",
-        "full_sync",
-        "full_syncs",
-        "has_had_replicas",
-        "identity",
-        "links",
-        "partial_syncs",
-        "partial_syncs_rejected",
-        "replica_saves",
-    )
-
     def __init__(self, replication: Replication) -> None:
         self._replication = replication
         self._context = replication.context

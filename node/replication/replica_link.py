@@ -55,33 +55,6 @@ _TRANSITIONS = Transitions[SyncState | None](
 class ReplicaLink:
     """The state of one replica."""
 
-    __slots__ = (
-        "_progress",
-        "_snapshot_bytes",
-        "accepts_eof",
-        "accepts_psync2",
-        "ack_offset",
-        "ack_time_ms",
-        "announced_ip",
-        "answers_psync",
-        "claim",
-        "client",
-        "has_acknowledged",
-        "incarnation",
-        "is_saving",
-        "listening_port",
-        "next_offset",
-        "node_id",
-        "run_id",
-        "snapshot_only",
-        "snapshot_parts",
-        "state",
-        "streaming",
-        "synced_offset",
-        "unusable_modules",
-        "version",
-    )
-
     def __init__(self, client: Client) -> None:
         self.client = client
         self.state: SyncState | None = None
