@@ -100,7 +100,8 @@ class Bus:
             nursery.start_soon(self._streams.serve, nursery)
             for sock in self._sockets.sockets:
                 nursery.start_soon(self._receive, sock)
-            self._start_syncs()
+            while self._pending_syncs:
+                self._sync(self._pending_syncs.pop(0))
             try:
                 await self._run_timer()
             finally:
@@ -217,15 +218,10 @@ class Bus:
         self._schedule_heartbeat()
 
     def _sync(self, effect: effects.Sync) -> None:
-        self._pending_syncs.append(effect)
-        self._start_syncs()
-
-    def _start_syncs(self) -> None:
         if self._nursery is None:
-            return
-        syncs, self._pending_syncs = self._pending_syncs, []
-        for sync in syncs:
-            self._nursery.start_soon(self._streams.initiate, sync)
+            self._pending_syncs.append(effect)
+        else:
+            self._nursery.start_soon(self._streams.initiate, effect)
 
     def _start_lookup(self, effect: effects.Resolve) -> None:
         if self._nursery is not None:

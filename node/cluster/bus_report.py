@@ -5,8 +5,6 @@ They are a superset of Redis's. No value contains a colon, because clients split
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES
@@ -21,22 +19,26 @@ PEERS_SHOWN_MAX = 100
 _CONTROL_COMMANDS = frozenset((b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC"))
 
 
-class FirstWrite:
-    """Records the time of the first write after a promotion, and then calls `on_recorded`."""
+class FailoverTimeline:
+    """Adds the stages `promoted` and `first_write` to this node's last failover, and reports each in CLUSTER EVENTS."""
 
-    def __init__(
-        self, journal: Journal, now_ms: Callable[[], float], on_recorded: Callable[[FailoverRecord], None]
-    ) -> None:
-        self._on_recorded = on_recorded
+    def __init__(self, driver: CoreDriver, journal: Journal) -> None:
+        self._driver = driver
         self._journal = journal
-        self._now_ms = now_ms
         self._failover: FailoverRecord | None = None
 
-    def start(self, failover: FailoverRecord) -> None:
-        """Watch the journal, and add the `first_write` stage to `failover` at the next write."""
-        self.cancel()
-        self._failover = failover
-        self._journal.subscribe(self)
+    def on_promotion(self) -> None:
+        """Record the promotion, and watch the journal for the first write."""
+        failover = self._driver.core.stats.last_failover
+        if failover is not None and "promoted" not in failover.stages:
+            self._record(failover, "promoted")
+            self.cancel()
+            self._failover = failover
+            self._journal.subscribe(self)
+
+    def _record(self, failover: FailoverRecord, stage: str) -> None:
+        failover.stages[stage] = self._driver.now_ms()
+        self._driver.events.add("failover", _failover_text(failover))
 
     def cancel(self) -> None:
         if self._failover is not None:
@@ -45,8 +47,7 @@ class FirstWrite:
 
     def journal_entry(self, data: bytes, offset: int, database: int, args: list[bytes]) -> None:
         if self._failover is not None and args and args[0] not in _CONTROL_COMMANDS:
-            self._failover.stages["first_write"] = self._now_ms()
-            self._on_recorded(self._failover)
+            self._record(self._failover, "first_write")
             self.cancel()
 
 
@@ -106,7 +107,7 @@ def health_fields(core: ClusterCore, *, is_listening: bool) -> Fields:
     if stats.last_election is not None:
         fields["cluster_last_election"] = _election_text(stats.last_election, CoreDriver.now_ms())
     if stats.last_failover is not None:
-        fields["cluster_last_failover"] = failover_text(stats.last_failover, CoreDriver.wall_ms)
+        fields["cluster_last_failover"] = _failover_text(stats.last_failover)
     return fields
 
 
@@ -118,14 +119,14 @@ def _election_text(election: ElectionRecord, now_ms: float) -> str:
     )
 
 
-def failover_text(failover: FailoverRecord, wall_ms: Callable[[float], int]) -> str:
+def _failover_text(failover: FailoverRecord) -> str:
     """Render a timeline. `at` is the Unix time of the first stage, and the stages are milliseconds after it."""
     stages = sorted(failover.stages.items(), key=lambda stage: stage[1])
     first_ms = stages[0][1]
     stage_offsets = "".join(f",{name}={at_ms - first_ms:.1f}" for name, at_ms in stages)
     return (
         f"kind={failover.kind},primary={failover.primary_id},epoch={failover.epoch},votes={failover.votes},"
-        f"at={wall_ms(first_ms)}{stage_offsets}"
+        f"at={CoreDriver.wall_ms(first_ms)}{stage_offsets}"
     )
 
 

@@ -8,13 +8,12 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from pyredis_cluster.gossip.model import effects, slot_set
-from pyredis_cluster.gossip.model.stats import FailoverRecord
 
 from ..execution.blocking import Blocking
 from ..execution.context import NodeContext
 from ..execution.pausing import FOREVER_MS, PausePurpose
 from ..replication.replication import Replication
-from .bus_report import FirstWrite, failover_text
+from .bus_report import FailoverTimeline
 from .driver import CoreDriver
 from .durability import Durability
 from .loaded_slots import claim_unassigned, list_unowned_slots
@@ -55,7 +54,7 @@ class DataEffects:
         self._journal = self.context.journal
         self._keyspace = self.context.keyspace
         self._slots_to_claim: list[int] = []
-        self._first_write = FirstWrite(self._journal, self.driver.now_ms, self._log_failover)
+        self._timeline = FailoverTimeline(self.driver, self._journal)
         self._adopt_unsharded_databases()
         handle = self.driver.handle
         handle(effects.BecomePrimary, lambda effect: self._become_primary())
@@ -99,23 +98,13 @@ class DataEffects:
         self._replicate_open_slots()
         self.migrations.on_promotion()
         self.router.refresh()
-        self._record_promotion()
-
-    def _record_promotion(self) -> None:
-        failover = self._core.stats.last_failover
-        if failover is not None and "promoted" not in failover.stages:
-            failover.stages["promoted"] = self.driver.now_ms()
-            self._log_failover(failover)
-            self._first_write.start(failover)
-
-    def _log_failover(self, failover: FailoverRecord) -> None:
-        self.driver.events.add("failover", failover_text(failover, self.driver.wall_ms))
+        self._timeline.on_promotion()
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:
         self.replication.follow(effect.host, effect.port, effect.node_id)
         self.migrations.abort_for_role_change("this node is a replica now")
         self.router.refresh()
-        self._first_write.cancel()
+        self._timeline.cancel()
         self._resume_writes()
 
     def _pause_writes(self, effect: effects.PauseWrites) -> None:
