@@ -52,7 +52,7 @@ class Merger:
             self._outbox.persist(durable=record.primary_id == self._myself.id)
             if len(self._view.nodes) <= EAGER_ALL_MAX:
                 self._detector.probe(node)
-            self._on_record_merged(node, record, node.owned)
+            self._on_record_merged(node, node.owned)
         elif record is not node.record and record.supersedes(node.record):
             if record.primary_id == self._myself.id != node.primary_id:
                 self._outbox.persist()  # A restarted primary waits only for the data of the replicas that it knows of.
@@ -63,11 +63,11 @@ class Merger:
             if is_newer and node.failed:
                 self._detector.set_failed(node, failed=False)
                 self._outbox.log("notice", f"Clear FAIL state for node {node.label}: it is reachable again.")
-            self._on_record_merged(node, record, changed)
+            self._on_record_merged(node, changed)
         if failed and record.version == node.record.version:
             self.mark_failed(node, origin=False)
 
-    def _on_record_merged(self, node: ClusterNode, record: NodeRecord, changed: int) -> None:
+    def _on_record_merged(self, node: ClusterNode, changed: int) -> None:
         self._outbox.announce(node, origin=False)
         self._outbox.persist_lazily()
         self._roles.on_slots_changed(changed, node)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import logging
 import os
 from contextlib import suppress
 
@@ -14,8 +13,6 @@ from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 from ..host.files import TrackedPath, write_atomically
 from ..host.system import HOST
 from ..networking.listeners import ListenError
-
-log = logging.getLogger("pyredis")
 
 DAMAGE_REMEDY = (
     "Without its record of votes, the node needs a new ID. Keep its directory, and remove it with `pyredis-cluster "

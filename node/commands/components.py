@@ -33,7 +33,6 @@ pubsub_command = _taking(Server, lambda server: server.pubsub)
 
 aof_command = _taking(DataNode, lambda node: node.append_only)
 eviction_command = _taking(DataNode, lambda node: node.eviction)
-rdb_command = _taking(DataNode, lambda node: node.persistence)
 replication_command = _taking(DataNode, lambda node: node.replication)
 script_command = _taking(DataNode, lambda node: node.scripting)
 

@@ -105,11 +105,6 @@ class Config:
 
     # Loading
 
-    def load_file(self, path: str | PurePath) -> None:
-        """Apply a config file on top of the current values, or raise ConfigFileError."""
-        self.path = PurePath(path)
-        self._load(self._read(str(path)).split(b"\n"))
-
     def load_args(self, args: Sequence[str]) -> None:
         """Apply redis-server's command-line arguments, or raise ConfigFileError.
 

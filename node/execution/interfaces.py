@@ -58,9 +58,6 @@ class Router(Protocol):
     def served_slots(self) -> int:
         """The bitmap of the slots whose keys are all here and may be used now."""
 
-    def is_in_shard(self, slot: int) -> bool:
-        """Return whether this node or its primary owns `slot`."""
-
     def update_replicated_slots(self) -> None:
         """Handle a CLUSTER SETSLOT entry that has been replayed."""
 

@@ -35,7 +35,7 @@ def loaded(text: str, home: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
     path.write_text(re.sub(r"(?m)^dir .*$", f"dir {home}", text))
     monkeypatch.chdir(home)
     config = Config()
-    config.load_file(path)
+    config.load_args([str(path)])
     return config
 
 

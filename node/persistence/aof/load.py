@@ -61,7 +61,6 @@ class AofLoad:
         self._create_client = create_client
         self._load_functions = load_functions
         self._context = context
-        self.keys_loaded = 0
         self.bytes_total = 0
         self.bytes_loaded = 0
         self.started = self._context.clock.instant()
@@ -213,7 +212,6 @@ class AofLoad:
             raise load.explain(error, "Fatal error loading the append-only file's base, check server logs.") from error
         self.aux = load.reader.aux
         self._context.journal.load_aux(load.aux)
-        self.keys_loaded += load.keys_loaded
         self._load_functions(load.reader.functions)
         log_metadata(load.reader, self._context.clock.real_unix_ms)
 

@@ -260,7 +260,7 @@ def test_rewrite_keeps_comments_order_and_includes(tmp_path: Path, monkeypatch: 
     assert 'requirepass "a \\"b\\""' in generated
     assert Path(config.path).stat().st_mode & 0o777 == 0o600
     again = Config()
-    again.load_file(config.path)
+    again.load_args([str(config.path)])
     assert again.get("*") == config.get("*")
 
 
@@ -270,7 +270,7 @@ def test_rewriting_everything_is_read_back(tmp_path: Path, monkeypatch: pytest.M
     assert config.path is not None
     rewrite(config, config.path, everything=True)
     again = Config()
-    again.load_file(config.path)
+    again.load_args([str(config.path)])
     assert again.get("*") == config.get("*")
 
 

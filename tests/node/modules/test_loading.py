@@ -33,7 +33,7 @@ def write_module(path: Path, word: str = "one", command: str = "echo.say") -> st
 def start(tmp_path: Path, text: str) -> DataNode:
     (tmp_path / "redis.conf").write_text(text)
     config = Config()
-    config.load_file(tmp_path / "redis.conf")
+    config.load_args([str(tmp_path / "redis.conf")])
     server = create_server(config)
     Node.pollers.append(server.reactor._poller)
     return server

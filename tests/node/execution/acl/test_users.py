@@ -161,11 +161,11 @@ def test_errors_do_not_reveal_passwords(node: Any, tmp_path: Path) -> None:
     path = tmp_path / "redis.conf"
     path.write_text('user alice on >hunter2 "\n')
     with pytest.raises(ConfigFileError) as caught:
-        Config().load_file(path)
+        Config().load_args([str(path)])
     assert "hunter2" not in str(caught.value)
     path.write_text("user alice on #hunter2\n")
     config = Config()
-    config.load_file(path)
+    config.load_args([str(path)])
     with pytest.raises(ConfigFileError, match="Error loading ACL rule '\\(redacted\\)' for the user named 'alice'"):
         create_server(config)
 
@@ -203,7 +203,7 @@ def test_users_persist_in_the_acl_file_or_redis_conf(tmp_path: Path, make_node: 
     path = tmp_path / "redis.conf"
     path.write_text("port 7000\nuser alice on >x ~a\nuser default on nopass ~* +@all\n")
     config = Config()
-    config.load_file(path)
+    config.load_args([str(path)])
     node.server = create_server(config)
     node.client = node.connect()
     node.ask("ACL", "DELUSER", "alice")
@@ -309,7 +309,7 @@ def test_any_accepted_rules_survive_saving_and_loading(node: Any, tmp_path: Path
         assert read_state(name) == expected, lines
         if accepted % 4 == 0:
             rewrite(config := Config(), path, lines)
-            config.load_file(path)
+            config.load_args([str(path)])
             users.set(name, [b"reset", *config.users[name]])
             assert read_state(name) == expected, lines
         users.delete([name])
