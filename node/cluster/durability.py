@@ -117,10 +117,7 @@ class Durability:
                 self.discard(halt_reason or "this node is not the leader any more")
             self._set_rejects_writes(rejects_writes=False)
             self.output.disable()
-        if halt_reason:
-            self.context.admission.add(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command)
-        else:
-            self.context.admission.remove(Admission.SYNC_HALTED)
+        self.context.admission.toggle(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command, on=bool(halt_reason))
         self.blocking.check_conditions()
 
     def discard(self, reason: str) -> None:
@@ -148,10 +145,9 @@ class Durability:
 
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes
-        if rejects_writes:
-            self.context.admission.add(Admission.MIN_SYNC_REPLICAS, CHECK_ANY, self._reject_for_shortage)
-        else:
-            self.context.admission.remove(Admission.MIN_SYNC_REPLICAS)
+        self.context.admission.toggle(
+            Admission.MIN_SYNC_REPLICAS, CHECK_ANY, self._reject_for_shortage, on=rejects_writes
+        )
 
     def _reject_for_shortage(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.is_write:

@@ -68,10 +68,7 @@ class Fence:
         """Hold back the pending replies if the core has just lost its confirmation."""
         if self._rejects_writes != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
             self._rejects_writes = not self._rejects_writes
-            if self._rejects_writes:
-                self._context.admission.add(Admission.FENCE, CHECK_WRITE, self._reject_write)
-            else:
-                self._context.admission.remove(Admission.FENCE)
+            self._context.admission.toggle(Admission.FENCE, CHECK_WRITE, self._reject_write, on=self._rejects_writes)
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
         if not was_confirmed or self._was_confirmed or self._held or not self._core.is_serving():
             return

@@ -80,6 +80,13 @@ class AdmissionChecks:
         if step in self._checks:
             self._replace({each: entry for each, entry in self._checks.items() if each is not step})
 
+    def toggle(self, step: Admission, bits: int, check: AdmissionCheck, *, on: bool) -> None:
+        """Add or remove a check."""
+        if on:
+            self.add(step, bits, check)
+        else:
+            self.remove(step)
+
     def has(self, step: Admission) -> bool:
         return step in self._checks
 

@@ -377,10 +377,7 @@ class Persistence:
         return bool(self.consecutive_failures and config.stop_writes_on_bgsave_error and config.save)
 
     def _update_admission_check(self) -> None:
-        if self.rejects_writes:
-            self.context.admission.add(Admission.SNAPSHOT_ERROR, CHECK_ANY, self._reject_write)
-        else:
-            self.context.admission.remove(Admission.SNAPSHOT_ERROR)
+        self.context.admission.toggle(Admission.SNAPSHOT_ERROR, CHECK_ANY, self._reject_write, on=self.rejects_writes)
 
     @staticmethod
     def _reject_write(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

@@ -374,17 +374,13 @@ class PrimarySide:
 
     def update_admission_check(self) -> None:
         """Reject or allow writes according to `min-replicas-to-write`, and to what the replicas can apply."""
-        config = self._config
+        config, admission = self._config, self._context.admission
         # As in Redis, setting either directive to 0 disables the check.
         needed = config.min_replicas_to_write if config.min_replicas_max_lag else 0
-        if needed and not self._context.state.is_replica and self.good_replicas() < needed:
-            self._context.admission.add(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write)
-        else:
-            self._context.admission.remove(Admission.MIN_REPLICAS)
-        if any(link.unusable_modules for link in self.links.values()):
-            self._context.admission.add(Admission.REPLICA_LIBRARIES, CHECK_WRITE, self._reject_unreplicable)
-        else:
-            self._context.admission.remove(Admission.REPLICA_LIBRARIES)
+        is_short = needed > 0 and not self._context.state.is_replica and self.good_replicas() < needed
+        admission.toggle(Admission.MIN_REPLICAS, CHECK_WRITE, self._reject_write, on=is_short)
+        lacks_libraries = any(link.unusable_modules for link in self.links.values())
+        admission.toggle(Admission.REPLICA_LIBRARIES, CHECK_WRITE, self._reject_unreplicable, on=lacks_libraries)
 
     def _reject_unreplicable(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Reject a write at which a working replica would stop, so that a failover would lose all later ones."""

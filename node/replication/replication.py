@@ -416,28 +416,22 @@ class Replication:
     # Admission checks
 
     def update_admission_checks(self) -> None:
-        config = self._config
+        config, admission = self._config, self.context.admission
         self.context.expiry_rule.update()
         if self.link is not None and (config.replica_read_only or self._state.is_synchronous):
-            self.context.admission.add(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
+            admission.add(Admission.READ_ONLY, CHECK_WRITE, self._reject_write)
         elif self.link is not None:
-            self.context.admission.add(Admission.READ_ONLY, CHECK_WRITE, self._record_local_write)
+            admission.add(Admission.READ_ONLY, CHECK_WRITE, self._record_local_write)
         else:
-            self.context.admission.remove(Admission.READ_ONLY)
+            admission.remove(Admission.READ_ONLY)
         if self.link is not None and not self.link_up and not config.replica_serve_stale_data:
-            self.context.admission.add(Admission.STALE_REPLICA, CHECK_NOT_STALE, self._reject_stale)
+            admission.add(Admission.STALE_REPLICA, CHECK_NOT_STALE, self._reject_stale)
         elif self._journal.has_partial_transaction:
-            self.context.admission.add(Admission.STALE_REPLICA, CHECK_ANY, self._reject_data_command)
+            admission.add(Admission.STALE_REPLICA, CHECK_ANY, self._reject_data_command)
         else:
-            self.context.admission.remove(Admission.STALE_REPLICA)
-        if self._state.is_damaged:
-            self.context.admission.add(Admission.DAMAGED, CHECK_ANY, self._reject_while_damaged)
-        else:
-            self.context.admission.remove(Admission.DAMAGED)
-        if self.async_loading:
-            self.context.admission.add(Admission.ASYNC_LOADING, CHECK_ANY, self._reject_while_loading)
-        else:
-            self.context.admission.remove(Admission.ASYNC_LOADING)
+            admission.remove(Admission.STALE_REPLICA)
+        admission.toggle(Admission.DAMAGED, CHECK_ANY, self._reject_while_damaged, on=self._state.is_damaged)
+        admission.toggle(Admission.ASYNC_LOADING, CHECK_ANY, self._reject_while_loading, on=self.async_loading)
 
     @staticmethod
     def _reject_while_damaged(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

@@ -120,10 +120,7 @@ class Loader:
     def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
         """Record the load in progress. While there is one, commands that need data get LOADING."""
         self.loading, self.context.state.is_loading = load, load is not None
-        if load is None:
-            self.context.admission.remove(Admission.LOADING)
-        else:
-            self.context.admission.add(Admission.LOADING, CHECK_NOT_LOADING, _reject)
+        self.context.admission.toggle(Admission.LOADING, CHECK_NOT_LOADING, _reject, on=load is not None)
 
     async def load(self) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.

@@ -37,10 +37,8 @@ class CatchingUp:
     def update(self) -> None:
         health, blocking = self._health, self._blocking
         self._is_starting &= health.is_catching_up or not health.confirmed
-        if self._is_starting or health.is_catching_up:
-            self._admission.add(Admission.CATALOG, CHECK_ANY, self._reject)
-        else:
-            self._admission.remove(Admission.CATALOG)
+        may_be_behind = self._is_starting or health.is_catching_up
+        self._admission.toggle(Admission.CATALOG, CHECK_ANY, self._reject, on=may_be_behind)
         if blocking.pauses.active and (health.is_isolated or not self._is_starting) and self._is_paused:
             self._reactor.continue_later(self)
 

@@ -352,10 +352,7 @@ class Eviction:
     def _set_admission_check(self, is_enabled: bool) -> None:
         if is_enabled is not self._is_checking:
             self._is_checking = is_enabled
-            if is_enabled:
-                self.context.admission.add(Admission.MAXMEMORY, CHECK_DENYOOM, self._check_admission)
-            else:
-                self.context.admission.remove(Admission.MAXMEMORY)
+            self.context.admission.toggle(Admission.MAXMEMORY, CHECK_DENYOOM, self._check_admission, on=is_enabled)
 
     def check_request_size(self, command: Command, args: list[bytes]) -> CommandError | None:
         """Return OOM for a write that is larger than the limit. Receiving one enables the admission check."""

@@ -344,10 +344,7 @@ class AppendOnlyFile:
 
     def _update_admission_check(self) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""
-        if self.error is not None:
-            self.context.admission.add(Admission.AOF_ERROR, CHECK_ANY, self._reject_write)
-        else:
-            self.context.admission.remove(Admission.AOF_ERROR)
+        self.context.admission.toggle(Admission.AOF_ERROR, CHECK_ANY, self._reject_write, on=self.error is not None)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         rejects_reads = self.is_failing_to_sync  # They could show an unacknowledged write that a restart undoes.
