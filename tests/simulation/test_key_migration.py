@@ -119,6 +119,7 @@ def test_empty_slots_need_no_snapshot_if_the_last_one_has_none_of_their_keys(wor
     source, target = world.nodes
     target.call("SAVE")
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 99, "NODE", target.core.myself.id)
+    settle(world)  # SETSLOT NODE is refused during the handoff.
     start_moving_back(source, target)
     close_slot(source, target)
     settle(world)
