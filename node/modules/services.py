@@ -38,7 +38,7 @@ class MetadataCatalog(Protocol):
         """Return False while a primary has yet to copy the catalog's metadata."""
 
     def change_metadata(self, caller: Client, changes: Changes, check: Callable[[Metadata], None]) -> PendingReply:
-        """Begin a change, whose result is None or a CommandError. `check` may raise one for the latest metadata."""
+        """Begin a change, whose result is a version or a CommandError. `check` may reject the latest metadata."""
 
 
 class Services(Protocol):

@@ -140,11 +140,12 @@ def test_catalog_changes_on_slow_machines(world: World) -> None:
 def test_concurrent_changes_all_succeed(world: World, slow_s: float) -> None:
     def change(node: Node) -> None:
         for _ in range(1 if slow_s else 10):
-            node.call("CATALOG", "SET", "hz", 20, timeout_ms=130_000)
+            versions.append(node.call("CATALOG", "SET", "hz", 20, timeout_ms=130_000))
 
+    versions: list[int] = []
     for thread in [world.operator.spawn("catalog", partial(change, node)) for node in world.data_nodes]:
         thread.join()
-    assert read_version(world.data_nodes[0]) == (4 if slow_s else 40)
+    assert sorted(versions) == [*range(1, 5 if slow_s else 41)]
 
 
 @pytest.mark.parametrize("slow_s", [0.0, 0.4])

@@ -217,20 +217,20 @@ class LocalCatalog:
 
     # Proposing
 
-    async def change(self, summary: str, plan: Plan, queue: trio.Lock) -> None:
-        """Make a change, and return once a majority has applied and saved it. The queues take turns.
+    async def change(self, summary: str, plan: Plan, queue: trio.Lock) -> int:
+        """Make a change, and return its version once a majority has applied and saved it. The queues take turns.
 
         Raises:
             CommandError: From `plan`, or with the code NOQUORUM. That says whether the change may still take effect.
         """
         if self.is_frozen:
             raise CommandError(f"This node {FROZEN}. Nothing was changed")
-        change_id, started_ms, is_proposed = 1 + self._core.rng.getrandbits(60), self._driver.now_ms(), False
+        change_id, started_ms, version = 1 + self._core.rng.getrandbits(60), self._driver.now_ms(), 0
 
         def propose() -> None:
-            nonlocal is_proposed
+            nonlocal version
             self._propose(Change(change_id, summary, plan(self.catalog), self._core.removals.latest_version()))
-            is_proposed = True
+            version = self.catalog.stamp.version + 1
 
         try:
             with trio.fail_after(CHANGE_TIMEOUT_MS / 1000):
@@ -240,9 +240,10 @@ class LocalCatalog:
                 stamp = self.catalog.stamp
                 await self._wait_until(lambda: 2 * len(self._list_lagging(stamp)) < len(self._core.nodes), started_ms)
         except trio.TooSlowError:
-            raise self._explain_failure(is_proposed=is_proposed) from None
+            raise self._explain_failure(is_proposed=version > 0) from None
         with suppress(trio.TooSlowError), trio.fail_after(self._core.clock.stretch_ms(SPREAD_TIMEOUT_MS) / 1000):
             await self._wait_until(lambda: all(node.failed for node in self._list_lagging(stamp)), started_ms)
+        return version
 
     async def _make_next_version(self, propose: Callable[[], None], started_ms: float) -> None:
         """Wait for the next version, and call `propose` unless another change has been proposed for it."""

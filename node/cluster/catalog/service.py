@@ -36,8 +36,8 @@ SUMMARY_MAX: Final = 256
 REPLY_TIMEOUT_MS: Final = CHANGE_TIMEOUT_MS + 30_000
 """Longer than the limit on the change itself, whose error says more."""
 
-Outcome = Callable[[], Awaitable[CommandError | None]]
-"""The function with which a reactor task waits for the error of a change."""
+Outcome = Callable[[], Awaitable[int | CommandError]]
+"""The function with which a reactor task waits for the version that a change has made, or for its error."""
 
 
 @dataclass(eq=False)
@@ -53,7 +53,7 @@ class _Request:
     queue: _Queue
     summary: str
     plan: Plan
-    error: CommandError | None = None
+    result: int | CommandError = 0
     ended: trio.Event = field(default_factory=trio.Event)
 
 
@@ -138,17 +138,17 @@ class CatalogService:
         self._requests.send_nowait(request)
         return request
 
-    async def _wait(self, caller: Client, request: _Request) -> CommandError | None:
+    async def _wait(self, caller: Client, request: _Request) -> int | CommandError:
         caller.blocking.extend_timeout(caller, REPLY_TIMEOUT_MS)
         await self._reactor.wait(request.ended)
         caller.blocking.extend_timeout(caller, caller.config.fan_out_timeout_ms)  # A module's command may go on.
-        return request.error
+        return request.result
 
     async def _carry_out(self, request: _Request) -> None:
         try:
-            await self._local.change(request.summary, request.plan, request.queue.turn)
+            request.result = await self._local.change(request.summary, request.plan, request.queue.turn)
         except CommandError as error:
-            request.error = error.with_traceback(None)  # No reference cycle
+            request.result = error.with_traceback(None)  # No reference cycle
         finally:
             request.queue.pending.remove(request)
         self._reactor.wake(request.ended)

@@ -44,8 +44,8 @@ def _reply_later(server: DataNode, client: Client, args: list[bytes], wait: Outc
     assert called is not None
 
     async def finish() -> None:
-        error = await wait()
-        reply = client.dispatcher.fail(called, error) if error else integer(service.catalog.stamp.version)
+        result = await wait()
+        reply = client.dispatcher.fail(called, result) if isinstance(result, CommandError) else integer(result)
         if client.blocked is not None:
             client.dispatcher.count_unblocked(client, client.blocked)
             client.blocking.complete(client, reply)
@@ -59,7 +59,7 @@ def _reply_later(server: DataNode, client: Client, args: list[bytes], wait: Outc
 def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG CREATE -> integer
 
-    Lets the first node of a new cluster accept changes before it has slots, and returns the catalog's version.
+    Lets the first node of a new cluster accept changes before it has slots, and returns the new version.
     Complexity: O(N) where N is the size of the catalog
     """
     _require_local_command(server, client, b"CONFIG", b"SET")
@@ -70,7 +70,7 @@ def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG SET name value [name value ...] [NX] -> integer
 
-    Atomically changes settings on all nodes, and returns the catalog's version. The name `users` takes an ACL file.
+    Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
     Complexity: O(N) where N is the size of the catalog
     """
     service, values = _find_service(server, client), dict(zip(map(bytes.lower, args[2::2]), args[3::2], strict=False))
@@ -100,7 +100,7 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG UNSET name [name ...] -> integer
 
-    Returns settings to the value in each node's config file, and returns the catalog's version.
+    Returns settings to the value in each node's config file, and returns the new version.
     Complexity: O(N) where N is the size of the catalog
     """
     _require_local_command(server, client, b"CONFIG", b"SET")
@@ -122,7 +122,7 @@ def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def catalog_recordbackup(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG RECORDBACKUP age -> integer
 
-    Records that the last backup has the data of `age` seconds ago, and returns the catalog's version.
+    Records that the last backup has the data of `age` seconds ago, and returns the new version.
     Complexity: O(N) where N is the size of the catalog
     """
     now_s = client.clock.real_unix_ms // 1000
