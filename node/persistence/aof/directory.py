@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import re
 from pathlib import PurePath
@@ -113,6 +114,12 @@ class AofFiles:
                 f"Error trying to move the old AOF file {old} into dir {self.directory}: {error.strerror}"
             ) from None
         log.info("Successfully migrated an old-style AOF file (%s) into the AOF directory (%s).", old, self.directory)
+
+    def reject_foreign(self) -> None:
+        """Raise OSError if there is an AOF that this node has neither loaded nor written. Its owner may be down."""
+        if not self.has_own_data and HOST.exists(self.manifest_path):
+            remedy = "Give each node its own dir or appenddirname, or move that AOF away"
+            raise OSError(errno.EEXIST, f"{HOST.absolute(self.manifest_path)} belongs to another node. {remedy}")
 
     def claim(self) -> None:
         """Create the directory durably if needed, and lock the files. Raises OSError."""

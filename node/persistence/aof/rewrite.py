@@ -111,6 +111,7 @@ class AofRewriter:
         self._started_ms = self._clock.monotonic_ms
         fsync = self._config.aof_rewrite_incremental_fsync
         try:
+            self._file.files.reject_foreign()
             self._file.files.claim()
             size = self.size
             self._file.next_file()

@@ -117,6 +117,18 @@ def test_node_without_the_lock_leaves_a_new_aof_alone(processes: Processes) -> N
     owner.call("CONFIG", "SET", "appendonly", "no")
 
 
+def test_aof_of_a_stopped_node_is_not_overwritten(processes: Processes) -> None:
+    owner = processes.node(appendonly="yes")
+    rival = processes.node(dir=str(owner.directory))
+    owner.call("SET", "k", "v")
+    owner.kill()
+    for command in (["CONFIG", "SET", "appendonly", "yes"], ["BGREWRITEAOF"]):
+        with pytest.raises(ResponseError):
+            rival.call(*command)
+    owner.start()
+    assert owner.call("GET", "k") == b"v"
+
+
 def test_child_of_a_killed_node_holds_no_lock(processes: Processes) -> None:
     node = processes.node(appendonly="yes", save="3600 1", rdb_key_save_delay="100000000")
     node.call("SET", "k", "v")
