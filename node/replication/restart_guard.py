@@ -152,10 +152,7 @@ class RestartGuard:
 
     def _set_ahead(self, replicas: list[tuple[str, int]]) -> None:
         self.ahead = replicas
-        if replicas:
-            self._context.admission.add(Admission.BEHIND, CHECK_ANY, self._reject)
-        else:
-            self._context.admission.remove(Admission.BEHIND)
+        self._context.admission.toggle(Admission.BEHIND, CHECK_ANY, self._reject, on=bool(replicas))
 
     @staticmethod
     def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
