@@ -139,8 +139,8 @@ def test_catalog_changes_on_slow_machines(world: World) -> None:
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_concurrent_changes_all_succeed(world: World, slow_s: float) -> None:
     def change(node: Node) -> None:
-        for _ in range(1 if slow_s else 10):
-            versions.append(node.call("CATALOG", "SET", "hz", 20, timeout_ms=130_000))
+        count = 1 if slow_s else 10
+        versions.extend([node.call("CATALOG", "SET", "hz", 20, timeout_ms=130_000) for _ in range(count)])
 
     versions: list[int] = []
     for thread in [world.operator.spawn("catalog", partial(change, node)) for node in world.data_nodes]:

@@ -10,7 +10,7 @@ from typing import Final
 from pyredis_cluster.gossip.model.position import NO_DATA, Position
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
-from ...replication.lineage import Cause, Conflict, Lineage, find_conflict, find_failover_s
+from ...replication.lineage import RECENT_S, Cause, Conflict, Lineage, find_conflict, find_failover_s
 from .group import Group
 from .instances import DataServer
 from .messages import Report
@@ -177,11 +177,14 @@ def _find_trunk(group: Group) -> Lineage:
 def _find_latest(nodes: list[DataServer], *, counts_failovers: bool) -> Lineage | None:
     """Return the latest history. A failover drops the old primary's tail, and otherwise the longer history wins."""
 
-    def rank(report: Report, rival: Report) -> tuple[int, int, int]:
+    def rank(report: Report, rival: Report) -> tuple[int, bool, int, int]:
         reached, own = report.lineage.split(rival.lineage)
         announced = own[:-1] if report.is_primary else own
         failover_s = find_failover_s(announced) if counts_failovers and (reached or report.has_guard) else -1
-        return failover_s, reached, report.inherited_offset
+        # 1. A restarts without a write that only B has. 2. C follows A for a week. 3. A restarts. B must not win.
+        followed_s = report.unix_s - report.link_down_ms // 1000 - own[0].unix_s if own and report.has_guard else 0
+        is_established = not report.is_primary and report.link_down_ms >= 0 and followed_s >= RECENT_S
+        return failover_s, is_established, reached, report.inherited_offset
 
     best = None
     for report in (node.report for node in nodes):

@@ -263,3 +263,29 @@ def test_failover_to_an_empty_server_is_a_choice_only_within_its_own_history() -
     good_copy = Lineage((Branch("original", 0, Cause.START, 1),), 300)
     assert find_conflict(promoted, good_copy, 110, is_stray=False) is Conflict.BEHIND
     assert find_conflict(promoted, Lineage((restart,), 700), 110, is_stray=False) is None
+
+
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_diverged_replica_does_not_win_when_the_primary_restarts_again(world: World) -> None:
+    primary, stale, follower = world.data_nodes
+    primary.call("SET", "saved", 1)
+    settle(world)
+    for node in (follower, primary):
+        node.arguments += ["--save", ""]
+        node.call("CONFIG", "SET", "save", "")
+        node.call("SAVE")
+    primary.call("SET", "tail", "x" * 50_000)
+    settle(world)
+    shut_down(stale)
+    for node in (follower, primary):
+        kill(node)
+    for node in (primary, follower):
+        start(world, node)
+    primary.call("SET", "later", 1)
+    world.scheduler.sleep(RECENT_S + 5)
+    start(world, stale)
+    wait_for(world, lambda: stale.data.replication.link.conflict is Conflict.DIVERGED)
+    kill(primary)
+    start(world, primary)
+    settle(world)
+    assert primary.call("GET", "later") == b"1" and has_set_aside(stale, b"tail")
