@@ -107,6 +107,11 @@ class CatalogAgreement:
         """Whether this node has every change that was chosen before the last join or removal that it knows of."""
         return self._view.member_changes == self._caught_up_changes
 
+    @property
+    def is_short_of_answers(self) -> bool:
+        """Whether catching up has taken longer than it does after an ordinary join."""
+        return self.state is State.CATCHING_UP and self._clock.has_waited(self.ballot.started_at_ms, ABANDONED_MS)
+
     # The driver's inputs
 
     def request(self, version: CatalogStamp | None) -> None:

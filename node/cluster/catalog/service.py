@@ -240,7 +240,7 @@ class CatalogService:
     def list_problems(self) -> Iterator[str]:
         """Say why the catalog is not in effect here, in phrases whose subject is the node."""
         yield from filter(None, [self._local.problem, FROZEN * self._local.is_frozen])
-        if self._driver.core.health.is_catching_up and not self._driver.core.catalog.has_caught_up:
+        if self._driver.core.health.is_catching_up and self._driver.core.catalog.is_short_of_answers:
             yield NOT_CAUGHT_UP
         for summary in self._local.lost_changes:
             yield f"had a change of the catalog that a majority has lost. Repeat it: {summary}"
