@@ -118,6 +118,8 @@ class FailoverPause:
             return
         if self._leadership.is_recovering:
             return  # Its offset and even its role are not final yet.
+        if not (self._health.confirmed or self._health.is_isolated or self.is_active):
+            return  # After a stall, its last replies wait for the confirmation, and a demotion would discard them.
         if self._handoff.is_in_progress():
             return  # The replica's new epoch would decide who owns the slots. It will retry.
         if self._is_busy_with_other_replica(sender):

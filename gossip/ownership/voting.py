@@ -169,7 +169,8 @@ class Voter:
             and sender.primary_id == primary.id
             and self._view.leads_shard(primary)
             and primary.config_epoch <= slots_epoch
-            and slots_digest(primary.owned) == claim
+            # After CLUSTER SETSLOT NODE, a primary redirects a slot that all other nodes still take for its own.
+            and slots_digest(primary.record.slots if primary is self._myself else primary.owned) == claim
         )
 
     def _may_vote(self, sender: ClusterNode, epoch: int, primary: ClusterNode, *, manual: bool) -> bool:

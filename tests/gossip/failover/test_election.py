@@ -452,6 +452,9 @@ def test_manual_failover_pauses_writes_after_the_catch_up_timeout() -> None:
     assert not primary.sent(Kind.MF_OFFSET)
     primary.now_ms += CATCH_UP_MS
     primary.receive(2, Kind.MF_START, 77)
+    assert not primary.sent(Kind.MF_OFFSET), "the jump of the clock was a stall, so its replies are held back"
+    primary.core.confirm()
+    primary.receive(2, Kind.MF_START, 77)
     assert primary.sent(Kind.MF_OFFSET)
 
 
