@@ -450,6 +450,10 @@ class Election:
             self._restart_manual(manual)
         elif manual.ready:
             return
+        elif primary.failed and manual.target_offset is None:
+            # The primary never paused, so a sibling may have more data. An automatic election compares the copies.
+            self._outbox.log("warning", "Manual failover aborted, because the master has failed.")
+            self.cancel_manual()
         elif manual.target_offset is not None:
             if self._replication.in_sync() and self._replication.offset() >= manual.target_offset:
                 self._outbox.log("notice", "All master replication stream processed, manual failover can start.")

@@ -561,3 +561,13 @@ def test_primary_saves_a_new_replica_at_once() -> None:
     (saved,) = of_type(primary.effects(), Persist)
     assert saved.durable
     assert saved.render().count(f"slave {P}") == 3
+
+
+def test_unanswered_manual_failover_becomes_automatic_when_the_primary_fails() -> None:
+    replica = members(2)
+    replica.core.election.start_manual(force=False)
+    replica.effects()
+    replica.core.merge(replica.core.my_primary().record, failed=True)
+    effects = replica.effects()
+    assert of_type(effects, Send, Kind.MF_CANCEL)
+    assert not any(each.message.body[4] for each in of_type(effects, Send, Kind.AUTH_REQUEST))
