@@ -150,7 +150,7 @@ class PrimaryLink(Owner):
         self._resume_ms = 0
         """If not 0, the time until which reading is suspended for `key-load-delay`."""
 
-    # Who has chosen this primary. That counts until the next sync.
+    # Decisions of an operator or a Sentinel, which apply until the next sync
 
     def give_up_data(self) -> None:
         """Accept the primary's data, even if it is older."""

@@ -31,7 +31,7 @@ from .lineage import BRANCHES_MAX, LINEAGE_AUX, Branch, Branches, Cause, Lineage
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
-from .restart_guard import RestartGuard
+from .restart_guard import RestartGuard, uses_data
 from .role_swap import RoleSwap
 from .transfer import Transfer
 
@@ -435,8 +435,7 @@ class Replication:
 
     @staticmethod
     def _reject_while_damaged(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
-        return DAMAGED if uses_data or command.name == "cluster|failover" else None
+        return DAMAGED if uses_data(command) or command.name == "cluster|failover" else None
 
     @staticmethod
     def _reject_while_loading(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

@@ -84,6 +84,11 @@ def parse_claim(text: bytes) -> Claim:
         raise CommandError("Invalid REPLCONF claim") from None
 
 
+def uses_data(command: Command) -> bool:
+    """Return whether a server with unusable data rejects a command. Sentinels still need pub/sub and transactions."""
+    return command.is_data_command and command.group not in ("pubsub", "transactions")
+
+
 class RestartGuard:
     """Knows whether Sentinel monitors this server, and applies the rule to the replicas that ask for a sync.
 
@@ -158,5 +163,4 @@ class RestartGuard:
     def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.name == "ping":  # Sentinels take MASTERDOWN as a sign of life.
             return CommandError(_BEHIND_TEXT, Conflict.BEHIND)
-        uses_data = command.is_data_command and command.group not in ("pubsub", "transactions")  # Sentinels need these.
-        return CommandError(_BEHIND_TEXT, "MASTERDOWN") if uses_data or command.name == "sync" else None
+        return CommandError(_BEHIND_TEXT, "MASTERDOWN") if uses_data(command) or command.name == "sync" else None
