@@ -116,7 +116,8 @@ def publish(server: Server, client: Client, args: list[bytes]) -> bytes:
             server.on_sentinel_hello()
             return ZERO
         server.users.check_sentinel(client, args[1], b"slaveof", b"replicaof")
-        server.on_sentinel_hello()
+        if not server.on_sentinel_hello():
+            return integer(server.pubsub.publish(args[1], args[2]))
     pubsub = server.pubsub
     count = pubsub.publish(args[1], args[2])
     if client.context.journal.active or pubsub.peers is not None:

@@ -10,16 +10,15 @@ import enum
 import re
 from collections.abc import Mapping
 from functools import lru_cache
-from itertools import takewhile
 from typing import Final, NamedTuple, Self
 
 LINEAGE_AUX: Final = b"pyredis-lineage"
 BRANCHES_MAX: Final = 32
 ID_PREFIX_LENGTH: Final = 12
 RECENT_S: Final = 60
-"""Only an operator may undo the writes of a primary that restarted longer ago. No data is given up when this ends."""
+"""Only an operator may undo the writes of a primary that has been up for longer. Nothing is lost when this ends."""
 
-_BRANCH: Final = re.compile(r"(\w{1,12})-(\d{1,19})-([sfem])-(\d{1,12})", re.ASCII)
+_BRANCH: Final = re.compile(r"(\w{1,12})-(\d{1,19})-([sfm])", re.ASCII)
 
 
 class Cause(enum.StrEnum):
@@ -28,8 +27,6 @@ class Cause(enum.StrEnum):
     START = "s"
     """It has started in that role, so nobody has chosen its data."""
     FAILOVER = "f"
-    EMPTY = "e"
-    """A failover to a server without keys, which decides nothing about a history that this server never had."""
     MANUAL = "m"
     """An operator has run REPLICAOF NO ONE."""
 
@@ -49,14 +46,10 @@ class Branch(NamedTuple):
     id: str
     offset: int
     cause: Cause
-    unix_s: int
 
     @classmethod
-    def of(cls, replid: str, offset: int = 0, cause: Cause = Cause.FAILOVER, unix_s: int = 0) -> Self:
-        return cls(replid[:ID_PREFIX_LENGTH], offset, cause, unix_s)
-
-    def is_recent(self, unix_s: int) -> bool:
-        return abs(unix_s - self.unix_s) < RECENT_S
+    def of(cls, replid: str, offset: int = 0, cause: Cause = Cause.FAILOVER) -> Self:
+        return cls(replid[:ID_PREFIX_LENGTH], offset, cause)
 
 
 Branches = tuple[Branch, ...]
@@ -71,8 +64,12 @@ def encode_branches(branches: Branches) -> bytes:
 def parse_branches(text: bytes) -> Branches:
     """Return the branches, or none if the text is malformed."""
     found = [_BRANCH.fullmatch(each) for each in text.decode("latin-1").split("/", BRANCHES_MAX - 1)]
-    branches = tuple(Branch(each[1], int(each[2]), Cause(each[3]), int(each[4])) for each in found if each)
+    branches = tuple(Branch(each[1], int(each[2]), Cause(each[3])) for each in found if each)
     return branches if len(branches) == len(found) else ()
+
+
+def has_cause(branches: Branches, cause: Cause) -> bool:
+    return any(each.cause is cause for each in branches)
 
 
 class Lineage(NamedTuple):
@@ -82,14 +79,9 @@ class Lineage(NamedTuple):
     offset: int = 0
 
     @property
-    def restarts(self) -> Branches:
-        """The branches since a primary was last chosen."""
-        return tuple(takewhile(lambda branch: branch.cause is Cause.START, reversed(self.branches)))[::-1]
-
-    @property
-    def unchosen(self) -> Branches:
-        """The branches since a primary with keys was last chosen."""
-        return tuple(takewhile(lambda each: each.cause in (Cause.START, Cause.EMPTY), reversed(self.branches)))[::-1]
+    def has_restarted(self) -> bool:
+        """Whether its last branch began with a start, and not with a promotion."""
+        return has_cause(self.branches[-1:], Cause.START)
 
     def includes(self, replid: str, offset: int) -> bool:
         """Return whether it has the writes of a replication ID up to `offset`."""
@@ -119,51 +111,44 @@ def read_lineage(info: Mapping[str, str], cause: Cause = Cause.FAILOVER) -> Line
     offset = int(info["master_repl_offset"])
     if "repl_lineage" in info:
         return Lineage(parse_branches(info["repl_lineage"].encode(errors="replace")), offset)
-    replid, started_s = info.get("master_replid", ""), read_unix_s(info) - int(info.get("uptime_in_seconds", 0))
+    replid = info.get("master_replid", "")
     if (fork := int(info.get("second_repl_offset", -1)) - 1) > 0:
-        return Lineage((Branch.of(info["master_replid2"]), Branch.of(replid, fork, cause, started_s)), offset)
+        return Lineage((Branch.of(info["master_replid2"], fork), Branch.of(replid, fork, cause)), offset)
     has_freed_backlog = info.get("repl_backlog_active") == "0"  # That changes the ID, but loses nothing.
-    return Lineage((Branch.of(replid, offset if has_freed_backlog else 0, Cause.START, started_s),), offset)
+    return Lineage((Branch.of(replid, offset if has_freed_backlog else 0, Cause.START),), offset)
 
 
-def read_unix_s(info: Mapping[str, str]) -> int:
-    return int(info.get("server_time_usec", 0)) // 1_000_000
+def find_conflict(primary: Lineage, replica: Lineage, *, uptime_s: int, is_stray: bool = False) -> Conflict | None:
+    """Return why a replica must not copy a primary, or None if it may.
 
-
-def _find_lossy_restart(primary: Lineage, replica: Lineage, *, is_stray: bool) -> Branch | None:
-    """Return the restart at which a primary lacked data that a replica has, unless a primary has been chosen since.
-
-    `is_stray` means that Sentinel has decided against the replica's own branches.
+    Args:
+        uptime_s: How long the primary has been running.
+        is_stray: Whether Sentinel has decided against the branches that only the replica has.
     """
-    # 1. A and B return empty. 2. Redis's Sentinel promotes B. 3. C returns with the data, and must not copy B.
-    if not (restarts := primary.restarts if primary.is_related(replica) else primary.unchosen):
-        return None
     (kept, since), (reached, own) = primary.split(replica), replica.split(primary)
-    if not since:
+    is_related, shared = primary.is_related(replica), min(kept, reached)
+    claimed = min(reached, replica.offset) if is_stray and is_related else replica.offset
+    if not since or claimed <= shared or _is_chosen(since[-1], claimed):
         return None
-    restart = since[0] if since[0] in restarts else restarts[0]
-    # 1. A saves. 2. The group goes on from another copy. 3. A returns as a primary with that file.
-    chosen_s = max((each.unix_s for each in since if each.cause is not Cause.START), default=-1)
-    continued_s = max((each.unix_s for each in own if each.cause is not Cause.MANUAL and not is_stray), default=-1)
-    if not primary.is_related(replica):
-        return restart if replica.offset > restart.offset or continued_s > max(chosen_s, since[0].unix_s) else None
-    if replica.offset > reached and continued_s > chosen_s:
-        return restart
-    has_more = reached > kept or (reached == kept < replica.offset and not is_stray)
-    # 1. B is promoted by hand, while A leads. 2. Both restart in old roles, with A as B's replica. B is not chosen.
-    is_chosen = find_failover_s(since) >= 0 or (is_stray and chosen_s >= 0)
-    return restart if has_more and not is_chosen else None
-
-
-def find_failover_s(branches: Branches) -> int:
-    """Return the Unix time of the last failover, or -1. Nothing else orders two failovers from the same history."""
-    return max((each.unix_s for each in branches if each.cause in (Cause.FAILOVER, Cause.EMPTY)), default=-1)
-
-
-def find_conflict(primary: Lineage, replica: Lineage, unix_s: int, *, is_stray: bool) -> Conflict | None:
-    """Return why a replica must not copy a primary that has taken writes until `unix_s`, or None if it may."""
-    if (restart := _find_lossy_restart(primary, replica, is_stray=is_stray)) is None:
+    # Without a common ID, a replica may simply be older than the oldest branch that the primary remembers.
+    if _is_dropped_tail(since, own) if is_related else claimed <= since[0].offset:
         return None
-    # 1. A restarts without its last second, while B is down. 2. B returns a week later. It must not replace A.
-    is_replaceable = restart.is_recent(unix_s) and replica.find_shared_offset(primary) >= restart.offset
-    return Conflict.BEHIND if is_replaceable else Conflict.DIVERGED
+    # To replace the primary costs its writes since the restart. It must cost no others, and save more than it costs.
+    # 1. A restarts empty, while B is down. 2. B returns a week later with a year of history. It must not replace A.
+    loaded = since[-1].offset
+    is_worthwhile = primary.offset <= loaded or (primary.offset < claimed and uptime_s < RECENT_S)
+    was_detached = is_related and has_cause(own, Cause.MANUAL)
+    return Conflict.BEHIND if shared >= loaded and is_worthwhile and not was_detached else Conflict.DIVERGED
+
+
+def _is_chosen(current: Branch, replica_offset: int) -> bool:
+    """Return whether the promotion of a running primary has decided against a replica."""
+    # 1. A and B return empty. 2. Sentinel promotes B, while C is down. 3. C returns with the data, and must keep it.
+    return current.cause is Cause.MANUAL or (current.cause is Cause.FAILOVER and current.offset >= replica_offset)
+
+
+def _is_dropped_tail(primary: Branches, replica: Branches) -> bool:
+    """Return whether two histories, given from where they part, differ because of a failover and not of a restart."""
+    # 1. B is promoted, and saves. 2. C is promoted instead, and later B again. 3. B restarts with that old file.
+    is_only_failover = primary[0].cause is Cause.FAILOVER and not has_cause(replica, Cause.FAILOVER)
+    return is_only_failover or not has_cause(primary, Cause.START)

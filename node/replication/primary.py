@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
+_SHORT_WRITE_BYTES = 32
 _STILL_COMPARING = "Can't SYNC before it is known that no replica has more data"
 
 FULL_SYNC_REASONS: Final = ("new", "history", "backlog")
@@ -117,11 +118,18 @@ class PrimarySide:
     def open_backlog(self) -> None:
         """Create the backlog if there is none. From then on the journal's offset advances."""
         if self.backlog is None:
+            if not (self._config.cluster_enabled or self._context.state.is_replica) and self.identity.second_offset < 0:
+                # Otherwise a copy of all the keys so far would have the offset of an empty server.
+                self._journal.offset += self.estimate_offset()
             size_bytes = self._config.repl_backlog_size
             on_data = partial(self._replication.reactor.schedule, self)
             self.backlog = Backlog(size_bytes, self._journal.offset + 1, self._needed_from, on_data)
             self._journal.subscribe(self.backlog)
             self._backlog_needed_at_ms = self._clock.monotonic_ms
+
+    def estimate_offset(self) -> int:
+        """Return about the least offset at which a server can have this many keys."""
+        return _SHORT_WRITE_BYTES * sum(map(len, self._context.keyspace.databases))
 
     def close_backlog(self) -> None:
         """Free the backlog and take a new replication ID."""
@@ -155,6 +163,8 @@ class PrimarySide:
         guard, lineage = self._replication.guard, self._replication.lineage
         is_redis = link.listening_port and not link.run_id and replid != self.identity.replid
         claim = guard.infer_claim(lineage, replid, offset - 1) if is_redis else link.claim
+        if claim:
+            self.open_backlog()
         guard.admit_replica(lineage, link.address, claim)
         backlog = self.backlog
         if backlog is not None and self.identity.shares_history(replid, offset) and backlog.holds(offset):

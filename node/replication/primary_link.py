@@ -28,7 +28,7 @@ from ..protocol.errors import CommandError, is_internal_error, is_missing_depend
 from ..protocol.parser import RequestParser
 from ..scripting.functions import Policy
 from .identity import ID_LENGTH
-from .lineage import Cause, Conflict, Lineage, parse_branches
+from .lineage import Cause, Conflict, parse_branches
 from .restart_guard import Claim
 from .transfer import Transfer, TransferError
 
@@ -68,7 +68,6 @@ STREAM_BULK_MAX_BYTES = 1 << 40
 """Effectively unlimited, because the primary has already applied its own limit."""
 
 
-_DATALESS_COMMANDS = frozenset([b"ping", b"publish", b"select"])
 _MULTI_HEADER = b"*1\r\n$5\r\n"
 """The first bytes of an encoded MULTI."""
 
@@ -141,8 +140,6 @@ class PrimaryLink(Owner):
         self.conflict: Conflict | None = None
         """Set if the last attempt to sync has ended because this replica has later data."""
         self._is_overruled = self._is_redirected = self._is_stray = False
-        self._idle_bytes = 0
-        """How much of the stream has followed the last write. Sentinels' hellos raise the offset, but are no data."""
         self._unapplied = bytearray()
         """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
@@ -222,8 +219,10 @@ class PrimaryLink(Owner):
     def _make_claim(self) -> Claim | None:
         if self._is_overruled or not self._journal.offset or not self._replication.guard.is_monitored:
             return None
-        branches, offset = self._replication.lineage
-        written = Lineage(branches, max([offset - self._idle_bytes, *(each.offset for each in branches)]))
+        replication = self._replication
+        # Redis sends its first snapshot at offset 0.
+        offset = replication.guard.update_written_offset() or replication.primary.estimate_offset()
+        written = replication.lineage._replace(offset=offset)
         return Claim(written, self._is_stray, can_lead=bool(self._config.replica_priority))
 
     def _keep_data(self, conflict: Conflict) -> None:
@@ -339,7 +338,6 @@ class PrimaryLink(Owner):
 
     def _begin_transfer(self, replid: str, offset: int) -> None:
         self.state = _TRANSITIONS.move(self.state, LinkState.TRANSFER)
-        self._idle_bytes = 0
         self.transfer = Transfer(self._context.keyspace, self._config, replid, offset)
 
     def _on_snapshot_data(self, data: bytes) -> None:
@@ -437,8 +435,7 @@ class PrimaryLink(Owner):
                 return
             if applied:
                 self._journal.append_raw(bytes(read[:applied]))
-                is_idle = not self._shard and all(args[0].lower() in _DATALESS_COMMANDS for args in commands)
-                self._idle_bytes = self._idle_bytes + applied if is_idle else 0
+                self._replication.guard.update_written_offset()
         if held:
             del unapplied[:applied]
         elif applied < len(data):

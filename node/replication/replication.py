@@ -31,7 +31,7 @@ from .lineage import BRANCHES_MAX, LINEAGE_AUX, Branch, Branches, Cause, Lineage
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
-from .restart_guard import RestartGuard, uses_data
+from .restart_guard import MONITORED_AUX, RestartGuard, uses_data
 from .role_swap import RoleSwap
 from .transfer import Transfer
 
@@ -155,11 +155,17 @@ class Replication:
 
     def start_branch(self, cause: Cause) -> None:
         """Record that the current replication ID begins here."""
-        branch = Branch.of(self.identity.replid, self.offset, cause, self.context.clock.real_unix_ms // 1000)
-        self._set_branches((*self.lineage.branches, branch))
+        self._set_branches((*self.lineage.branches, Branch.of(self.identity.replid, self.offset, cause)))
+
+    def on_sentinel_hello(self) -> bool:
+        """Return whether to pass it on. One hello tells the replicas, and more would make offsets measure time."""
+        if self.link is None:
+            self.primary.open_backlog()
+        return self.guard.mark_monitored() and self.primary.has_had_replicas
 
     def snapshot_aux(self) -> dict[bytes, bytes]:
-        return {LINEAGE_AUX: encode_branches(self.branches)} if self.snapshot_id else {}
+        monitored = {MONITORED_AUX: b"1"} if self.guard.is_monitored else {}
+        return {LINEAGE_AUX: encode_branches(self.branches), **monitored} if self.snapshot_id else {}
 
     @property
     def async_loading(self) -> bool:
@@ -259,14 +265,11 @@ class Replication:
 
     def promote(self, cause: Cause = Cause.FAILOVER) -> None:
         """Become a primary whose data has been chosen, so that replicas with later data give that up."""
-        if cause is Cause.FAILOVER and not any(map(len, self.context.keyspace.databases)):
-            cause = Cause.EMPTY
         if self.link is not None:
             self._leave_primary(self.link, cause)
-        elif self.lineage.unchosen:
+        elif self.branches and self.branches[-1].cause is not cause:
             self.branches = (*self.branches[:-1], self.branches[-1]._replace(cause=cause))
             if self.guard.is_monitored:
-                self.primary.open_backlog()
                 self.primary.disconnect_all("the replicas have to learn that this master was chosen")
         self.guard.on_role_assigned()
 
@@ -308,14 +311,16 @@ class Replication:
 
     def on_data_loaded(self) -> None:
         self._data_loaded = True
+        self.guard.on_data_loaded(self._origin.offset if self._origin else self.primary.estimate_offset())
         if self._journal.epoch.shard_id == _SENTINEL_SHARD_ID:
             self._journal.epoch.clear()
             if self.link is not None:
                 self.guard.mark_monitored()
         if self.link is None:
             if not self.branches:
-                self.start_branch(Cause.START)
-            self.guard.on_start()
+                self._set_branches((Branch.of(self.identity.replid, 0, Cause.START),))
+            if self.guard.is_monitored:
+                self.primary.open_backlog()
             self._accept_partial_transaction()
             if self._journal.has_local_writes:  # Other replicas of the same history lack them.
                 self._journal.has_local_writes = False
@@ -333,7 +338,7 @@ class Replication:
         """Restore the replication state that was saved with the loaded dataset."""
         self._journal.offset = offset
         self.record_origin(replid)
-        self._set_branches(parse_branches(branches) or (Branch.of(replid),))
+        self._set_branches(parse_branches(branches) or (Branch.of(replid, offset),))
         if self.link is not None:
             self.identity.replid = replid
             self.link.client.select(stream_database)
@@ -400,6 +405,9 @@ class Replication:
         self.identity.clear_secondary()
         self._journal.offset = transfer.offset
         self._set_branches(transfer.lineage.branches)
+        self.guard.on_data_loaded(transfer.offset)
+        if MONITORED_AUX in transfer.aux:
+            self.guard.mark_monitored()
         self.primary.disconnect_all("the data set was replaced")
         self.primary.restart_backlog()
         if self.link is not None:

@@ -19,22 +19,13 @@ from ..execution.pubsub.channels import PubSub
 from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.errors import CommandError
-from .lineage import (
-    Branch,
-    Cause,
-    Conflict,
-    Lineage,
-    encode_branches,
-    find_conflict,
-    parse_branches,
-    read_lineage,
-    read_unix_s,
-)
+from .lineage import Branch, Cause, Conflict, Lineage, encode_branches, find_conflict, parse_branches, read_lineage
 
 log = logging.getLogger("pyredis")
 
 HELLO_CHANNEL: Final = "__sentinel__:hello"
 """Every Sentinel subscribes and publishes to this on the servers that it monitors."""
+MONITORED_AUX: Final = b"pyredis-monitored"
 AHEAD: Final = "ahead"
 """The state in a primary's INFO of a replica that should replace it."""
 REPLICAS_MAX: Final = 1024
@@ -60,20 +51,23 @@ class Claim(NamedTuple):
         branches, offset = self.lineage
         return b"%b %d %d %d" % (encode_branches(branches), offset, self.is_stray, self.can_lead)
 
-    def find_conflict(self, primary: Lineage, unix_s: int) -> Conflict | None:
-        conflict = find_conflict(primary, self.lineage, unix_s, is_stray=self.is_stray)
+    def find_conflict(self, primary: Lineage, uptime_s: int) -> Conflict | None:
+        conflict = find_conflict(primary, self.lineage, uptime_s=uptime_s, is_stray=self.is_stray)
         return Conflict.DIVERGED if conflict and not self.can_lead else conflict
 
     def find_conflict_with_redis(self, text: str, *, is_promoted: bool) -> Conflict | None:
         """Compare with the INFO of a primary that does not understand claims."""
         info = dict(line.partition(":")[::2] for line in text.splitlines())
         try:
-            primary, unix_s = read_lineage(info, Cause.FAILOVER if is_promoted else Cause.START), read_unix_s(info)
+            primary = read_lineage(info, Cause.FAILOVER if is_promoted else Cause.START)
+            uptime_s = int(info["uptime_in_seconds"])
         except (KeyError, ValueError):
             return None
-        # Redis's AOF has no offset, so every restart from it would look like a total loss.
-        is_unknown = info.get("aof_enabled") == "1" and ":keys=" in text and len(primary.branches) == 1
-        return None if is_unknown or info.get("role") != "master" else self.find_conflict(primary, unix_s)
+        if ":keys=" in text and len(primary.branches) == 1:
+            if info.get("aof_enabled") == "1":
+                return None  # Redis's AOF has no offset, so every restart from it would look like a total loss.
+            primary = primary._replace(offset=primary.offset + 1)  # Redis counts no writes until it has a replica.
+        return self.find_conflict(primary, uptime_s) if info.get("role") == "master" else None
 
 
 def parse_claim(text: bytes) -> Claim:
@@ -103,31 +97,35 @@ class RestartGuard:
         self._marker = PurePath(f"monitored-by-sentinel-{context.config.port or context.config.tls_port}")
         """A restarted replica syncs before any Sentinel has reconnected, so a file has to remind it."""
         self._was_monitored = self._is_saved = self._is_greeted = HOST.exists(self._marker)
-        self._started_s = self._dirty_at_start = 0
+        self._started_ms = self._written_offset = self._dirty = 0
 
     @property
     def is_monitored(self) -> bool:
         has_sentinels = self._is_greeted or self._pubsub.channels.count(HELLO_CHANNEL.encode()) > 0
         return has_sentinels and not self._context.config.cluster_enabled
 
-    def mark_monitored(self) -> None:
+    def mark_monitored(self) -> bool:
+        """Remember that Sentinel monitors this server, and return whether that is news."""
         if self._is_saved or self._context.config.cluster_enabled:
-            return
+            return False
+        is_news, self._is_greeted = not self._is_greeted, True
         try:
             write_atomically(self._marker, ())
             self._is_saved = True
         except OSError as error:
-            if not self._is_greeted:
+            if is_news:
                 log.warning("Cannot write %s: %s. A restart will forget Sentinel.", self._marker, error.strerror)
-        self._is_greeted = True
+        return is_news
 
-    def on_start(self) -> None:
-        self._started_s, self._dirty_at_start = self._context.clock.real_unix_ms // 1000, self._context.keyspace.dirty
+    def on_data_loaded(self, offset: int) -> None:
+        self._started_ms = self._context.clock.monotonic_ms
+        self._written_offset, self._dirty = offset, self._context.keyspace.dirty
 
-    @property
-    def _written_until_s(self) -> int:
-        is_unchanged = self._context.keyspace.dirty == self._dirty_at_start and not self._context.state.is_replica
-        return self._started_s if is_unchanged else self._context.clock.real_unix_ms // 1000
+    def update_written_offset(self) -> int:
+        """Return the offset at the first call after the last write. PINGs and messages since then are no data."""
+        if self._dirty != self._context.keyspace.dirty:
+            self._written_offset, self._dirty = self._context.journal.offset, self._context.keyspace.dirty
+        return self._written_offset
 
     def infer_claim(self, own: Lineage, replid: str, offset: int) -> Claim | None:
         """Return the claim of a Redis replica, if the arguments of its PSYNC are enough to compare the copies."""
@@ -137,7 +135,8 @@ class RestartGuard:
 
     def admit_replica(self, own: Lineage, address: tuple[str, int], claim: Claim | None) -> None:
         """Check a replica that asks for a sync, and raise CommandError if it must keep its data."""
-        conflict = claim.find_conflict(own, self._written_until_s) if claim else None
+        uptime_s = 0 if self.ahead else (self._context.clock.monotonic_ms - self._started_ms) // 1000
+        conflict = claim.find_conflict(own._replace(offset=self.update_written_offset()), uptime_s) if claim else None
         if conflict is None and address in self.ahead:  # It has lost its data, or an operator has given that up.
             self._set_ahead([each for each in self.ahead if each != address])
         elif conflict is Conflict.BEHIND and address not in self.ahead and not self._context.state.is_replica:

@@ -243,8 +243,9 @@ class Server(KeyspaceHooks, ABC):
     def _serve_gateway(self, sock: socket.socket | TlsSocket, peer: bytes) -> None:
         self._serve(sock, peer, self.gateway)
 
-    def on_sentinel_hello(self) -> None:
-        """Note that a Sentinel monitors this server or its primary."""
+    def on_sentinel_hello(self) -> bool:
+        """Note that a Sentinel monitors this server or its primary, and return whether to forward the hello."""
+        return True
 
     def forget(self, client: Client) -> None:
         """Release all state of a client whose connection has closed."""

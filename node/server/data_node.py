@@ -405,9 +405,8 @@ class DataNode(Server):
 
     # Clients
 
-    def on_sentinel_hello(self) -> None:
-        if not self.state.is_loading:
-            self.replication.guard.mark_monitored()
+    def on_sentinel_hello(self) -> bool:
+        return self.config.cluster_enabled or (not self.state.is_loading and self.replication.on_sentinel_hello())
 
     def on_replica_ack(self) -> None:
         if self._migrations is not None:

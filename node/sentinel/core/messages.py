@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
 
-from ...replication.lineage import Lineage, read_lineage, read_unix_s
+from ...replication.lineage import Lineage, read_lineage
 from ...replication.restart_guard import AHEAD
 from .settings import PORT_MAX
 
@@ -17,7 +17,7 @@ EPOCH_MAX: Final = 1 << 62
 
 _HELLO: Final = re.compile(r"([^,\s]+),(\d{1,5}),(\w{40}),(\d{1,19}),([^,]+),([^,\s]+),(\d{1,5}),(\d{1,19})", re.ASCII)
 _INFO_FIELD: Final = re.compile(
-    r"\n((?:run_id|role|master_|slave|second_|repl|hello_|sync_conflict|server_time|loading)\w*):([^\r]*)"
+    r"\n((?:run_id|role|master_|slave|second_|repl|hello_|sync_conflict|uptime_in_s|loading)\w*):([^\r]*)"
 )
 _INFO_REPLICA: Final = re.compile(r"ip=([^,\s]+),port=(\d+)(?:,state=(\w+))?")
 
@@ -88,7 +88,7 @@ class Report:
     offset: int = 0
     fork_offset: int = 0
     lineage: Lineage = field(default_factory=Lineage)
-    unix_s: int = 0
+    uptime_s: int = 0
     has_guard: bool = False
     conflict: str = ""
     is_loading: bool = False
@@ -130,7 +130,7 @@ def parse_report(reply: object) -> Report | None:
             is_read_only=info.get("slave_read_only") == "1",
             fork_offset=max(0, int(info.get("second_repl_offset", 0)) - 1),
             lineage=read_lineage(info),
-            unix_s=read_unix_s(info),
+            uptime_s=int(info.get("uptime_in_seconds", 0)),
             has_guard="repl_lineage" in info,
             conflict=info.get("sync_conflict", "").upper(),
             is_loading=info.get("loading") == "1",

@@ -10,10 +10,9 @@ from typing import Final
 from pyredis_cluster.gossip.model.position import NO_DATA, Position
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
-from ...replication.lineage import RECENT_S, Cause, Conflict, Lineage, find_conflict, find_failover_s
+from ...replication.lineage import Cause, Conflict, Lineage, find_conflict, has_cause
 from .group import Group
 from .instances import DataServer
-from .messages import Report
 
 LINK_DOWN_FACTOR: Final = 10
 """A replica is too stale if it lost its primary this many `down-after-milliseconds` before that went down."""
@@ -48,10 +47,10 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
 
     With `is_forced`, an operator has given up the copies that do not report.
     """
-    primary, trunk = group.primary, _find_trunk(group)
+    primary = group.primary
     if primary.is_fresh and not all(map(group.find_node, primary.report.ahead)):
         return None
-    positions = _collect_positions(group, trunk)
+    positions = _collect_positions(group, _find_trunk(group, now_ms))
     intact = _find_intact(group, positions, now_ms)
     nodes = {
         Copy(
@@ -60,7 +59,6 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
             can_lead=not group.is_primary_behind if node is primary else _is_willing(node),
             is_intact=node in intact,
             is_required=not is_forced and _is_required(group, node, positions),
-            is_expected=not is_forced and _may_have_lost_history(group, node, trunk),
             is_primary=node.report.is_primary,
             priority=node.report.priority,
         ): node
@@ -87,7 +85,7 @@ def _has_restarted_as_replica(primary: DataServer) -> bool:
     return (
         report.upstream is not None
         and report.upstream.has_valid_port
-        and (report.link_down_ms < 0 or bool(report.lineage.restarts))
+        and (report.link_down_ms < 0 or report.lineage.has_restarted)
     )
 
 
@@ -98,17 +96,6 @@ def _is_required(group: Group, node: DataServer, positions: Positions) -> bool:
     is_awaited = _is_up(node) or node in group.ahead or _has_restarted_as_replica(primary)
     # To wait for a replica that may not lead is to wait for an operator, which a lost tail does not justify.
     return node is primary or is_empty or (is_awaited and node.report.priority != 0)
-
-
-def _may_have_lost_history(group: Group, node: DataServer, trunk: Lineage) -> bool:
-    """Return whether the primary has just started empty, and a replica may still have the data from before."""
-    # 1. All servers crash. 2. A and B return empty. 3. A crashes again. If B were chosen now, C would copy it.
-    if any(each.report.role and not each.report.has_guard for each in group.nodes):
-        return False  # Redis does not show when its history began.
-    unix_s = group.primary.report.unix_s or max(each.report.unix_s for each in group.nodes)
-    is_new = any(not each.offset and each.is_recent(unix_s) for each in trunk.restarts[:1])
-    has_other_data = not node.report.role or (node.report.offset > 0 and not node.report.lineage.is_related(trunk))
-    return is_new and node is not group.primary and has_other_data
 
 
 def _find_intact(group: Group, positions: Positions, now_ms: int) -> list[DataServer]:
@@ -127,13 +114,15 @@ def _find_intact(group: Group, positions: Positions, now_ms: int) -> list[DataSe
 def _has_followed(group: Group, node: DataServer) -> bool:
     """Return whether a server has been in sync with the primary since it started."""
     report, known = node.report, group.primary.report.lineage
-    if node is group.primary or (report.is_primary and report.lineage.restarts) or report.link_down_ms < 0:
+    if node is group.primary or (report.is_primary and report.lineage.has_restarted) or report.link_down_ms < 0:
         return False
     if (later := _list_later(group)) or group.is_primary_behind:
         return node in later
+    if _find_conflict(group, node):
+        return False
     # It may have followed another server, which had restarted as a primary with old data.
     reached, own = report.lineage.split(known)
-    return not report.has_guard or reached >= known.offset or all(each.cause is not Cause.START for each in own)
+    return not report.has_guard or reached >= known.offset or not has_cause(own, Cause.START)
 
 
 def _is_recent(group: Group, node: DataServer, now_ms: int) -> bool:
@@ -151,46 +140,49 @@ def _list_reporting(group: Group) -> list[DataServer]:
     return [node for node in nodes if node.is_fresh and not node.report.is_loading]
 
 
+def _find_conflict(group: Group, node: DataServer) -> Conflict | None:
+    """Apply the replica's rule to the last reports, because the primary may have failed before the replica asked."""
+    primary = group.primary.report
+    if not (primary.has_guard and node.report.has_guard):
+        return None
+    is_stray = not (group.ahead or node.follows(group.primary) or node.report.conflict)
+    return find_conflict(primary.lineage, node.report.lineage, uptime_s=primary.uptime_s, is_stray=is_stray)
+
+
 def _list_later(group: Group) -> list[DataServer]:
-    """Return the replicas with data that the primary has lost in a recent restart, even if they have not told it."""
-    primary, ahead = group.primary.report, group.ahead
-
-    def is_later(node: DataServer) -> bool:
-        is_stray = not (ahead or node.follows(group.primary) or node.report.conflict)
-        conflict = find_conflict(primary.lineage, node.report.lineage, primary.unix_s, is_stray=is_stray)
-        return conflict is Conflict.BEHIND and primary.has_guard and node.report.has_guard
-
-    return [node for node in _list_reporting(group) if node in ahead or (_is_willing(node) and is_later(node))]
+    """Return the replicas that should replace a restarted primary."""
+    return [
+        node
+        for node in _list_reporting(group)
+        if node in group.ahead or (_is_willing(node) and _find_conflict(group, node) is Conflict.BEHIND)
+    ]
 
 
-def _find_trunk(group: Group) -> Lineage:
+def _find_trunk(group: Group, now_ms: int) -> Lineage:
     """Return the history to continue. Offsets can be compared only within one history."""
     primary, reporting = group.primary.report, _list_reporting(group)
     related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
     if (later := _list_later(group)) or not related or _has_restarted_as_replica(group.primary):
-        return _find_latest(later or reporting, counts_failovers=True) or Lineage()
-    # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
-    successors = [node for node in related if not primary.lineage.split(node.report.lineage)[1]]
-    return _find_latest(successors, counts_failovers=not primary.is_primary) or primary.lineage
+        nodes, counts_failovers = later or reporting, True
+    else:  # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
+        nodes = [node for node in related if not primary.lineage.split(node.report.lineage)[1]]
+        counts_failovers = not primary.is_primary
 
-
-def _find_latest(nodes: list[DataServer], *, counts_failovers: bool) -> Lineage | None:
-    """Return the latest history. A failover drops the old primary's tail, and otherwise the longer history wins."""
-
-    def rank(report: Report, rival: Report) -> tuple[int, bool, int, int]:
-        reached, own = report.lineage.split(rival.lineage)
+    def rank(node: DataServer, rival: DataServer) -> tuple[bool, bool, bool, int]:
+        """A failover drops the old primary's tail. Otherwise the history in use wins, and then the longer one."""
+        report, other = node.report, rival.report.lineage
+        reached, own = report.lineage.split(other)
         announced = own[:-1] if report.is_primary else own
-        failover_s = find_failover_s(announced) if counts_failovers and (reached or report.has_guard) else -1
-        # 1. A restarts without a write that only B has. 2. C follows A for a week. 3. A restarts. B must not win.
-        followed_s = report.unix_s - report.link_down_ms // 1000 - own[0].unix_s if own and report.has_guard else 0
-        is_established = not report.is_primary and report.link_down_ms >= 0 and followed_s >= RECENT_S
-        return failover_s, is_established, reached, report.inherited_offset
+        has_failover = counts_failovers and reached > 0 and has_cause(announced, Cause.FAILOVER)
+        is_following = node.follows(group.primary) and report.link_down_ms >= 0 and _is_recent(group, node, now_ms)
+        is_in_use = is_following and report.offset > report.lineage.find_shared_offset(other)
+        return has_failover, has_failover and node is group.primary, is_in_use, report.inherited_offset
 
     best = None
-    for report in (node.report for node in nodes):
-        if best is None or rank(report, best) > rank(best, report):
-            best = report
-    return best.lineage if best else None
+    for node in nodes:
+        if best is None or rank(node, best) > rank(best, node):
+            best = node
+    return best.report.lineage if best else primary.lineage
 
 
 def _collect_positions(group: Group, trunk: Lineage) -> Positions:

@@ -16,38 +16,48 @@ from pyredis_cluster.node.replication.lineage import (
 def lineage(text: str) -> Lineage:
     """Parse branches as ID-OFFSET-CAUSE, followed by the final offset."""
     *branches, offset = text.split()
-    return Lineage(parse_branches("/".join(f"{each}-0" for each in branches).encode()), int(offset))
+    return Lineage(parse_branches("/".join(branches).encode()), int(offset))
 
 
-@pytest.mark.parametrize(
-    ("primary", "replica", "conflict"),
-    [
-        pytest.param("a-0-s b-50-s 60", "a-0-s 50", None, id="clean restart"),
-        pytest.param("a-0-s b-50-s c-70-s 80", "a-0-s 40", None, id="outdated replica"),
-        pytest.param("a-0-s b-50-s c-70-s 900", "a-0-s 51", Conflict.BEHIND, id="loss at an earlier restart"),
-        pytest.param("b-0-s 900", "a-0-s 1", Conflict.BEHIND, id="empty primary"),
-        pytest.param("a-0-s c-50-s 50", "a-0-s b-50-s 60", Conflict.BEHIND, id="same file twice"),
-        pytest.param("a-0-s b-50-f c-60-s 60", "a-0-s 900", None, id="tail that a failover has dropped"),
-        pytest.param("a-0-s c-50-s 50", "a-0-s b-40-m 900", None, id="stray"),
-        pytest.param("a-0-s c-50-s 50", "a-0-s b-40-s 45", Conflict.DIVERGED, id="two different old files"),
-        pytest.param("b-50-s 50", "a-0-f 40", None, id="Redis has freed its backlog"),
-        pytest.param("a-0-s b-40-m c-50-s 50", "a-0-s 900", Conflict.DIVERGED, id="restarted stray"),
-        pytest.param("a-0-s c-50-s 50", "a-0-s b-40-f 45", Conflict.DIVERGED, id="replaced primary"),
-        pytest.param("b-0-m 0", "a-0-s 50", None, id="chosen by an operator"),
-    ],
-)
-def test_time_decides_only_who_chooses(primary: str, replica: str, conflict: Conflict | None) -> None:
-    copies = lineage(primary), lineage(replica)
-    assert find_conflict(*copies, 0, is_stray=False) is conflict
-    assert find_conflict(*copies, RECENT_S, is_stray=False) is (conflict and Conflict.DIVERGED)
+BEHIND, DIVERGED = Conflict
+HISTORIES = {
+    "clean restart": ("a-0-s b-50-s 60", "a-0-s 50", None),
+    "outdated replica": ("a-0-s b-50-s c-70-s 80", "a-0-s 40", None),
+    "replica older than the remembered branches": ("b-50-s c-70-s 80", "a-0-s 40", None),
+    "empty primary": ("b-0-s 0", "a-0-s 1", BEHIND),
+    "same file twice": ("a-0-s c-50-s 50", "a-0-s b-50-s 60", BEHIND),
+    "more new writes than lost ones": ("a-0-s b-50-s 900", "a-0-s 51", DIVERGED),
+    "loss at an earlier restart": ("a-0-s b-50-s c-70-s 70", "a-0-s 900", DIVERGED),
+    "two different old files": ("a-0-s c-50-s 50", "a-0-s b-40-s 45", DIVERGED),
+    "tail that a failover has dropped": ("a-0-s b-50-f c-60-s 60", "a-0-s 900", None),
+    "two failovers from one history": ("a-0-s b-50-f 60", "a-0-s c-40-f 900", None),
+    "old file from an abandoned failover": ("a-0-s b-50-f d-90-s 90", "a-0-s c-40-f 60", DIVERGED),
+    "replaced primary": ("a-0-s c-50-s 50", "a-0-s b-40-f 45", DIVERGED),
+    "detached replica": ("a-0-s c-50-s 60", "a-0-s b-50-m 900", DIVERGED),
+    "restarted stray": ("a-0-s b-40-m c-50-s 50", "a-0-s 900", DIVERGED),
+    "failover to an empty server": ("b-0-s c-0-f 0", "a-0-s 50", BEHIND),
+    "failover within an emptied group": ("b-0-s c-10-f 900", "a-0-s 50", DIVERGED),
+    "failover to the good copy": ("a-0-s c-50-f 50", "b-0-s 10", None),
+    "chosen by an operator": ("b-0-m 0", "a-0-s 50", None),
+}
 
 
-@pytest.mark.parametrize("text", [b"", b"a-0-x-0", b"a-0-s-0/\xff", b"a-0-s-0/" * BRANCHES_MAX + b"a-0-s-0"])
+@pytest.mark.parametrize("uptime_s", [0, RECENT_S])
+@pytest.mark.parametrize(("primary", "replica", "conflict"), HISTORIES.values(), ids=HISTORIES)
+def test_conflict_does_not_depend_on_time(primary: str, replica: str, conflict: Conflict | None, uptime_s: int) -> None:
+    assert find_conflict(lineage(primary), lineage(replica), uptime_s=uptime_s) is conflict
+
+
+def test_new_writes_are_undone_only_just_after_the_restart() -> None:
+    copies = lineage("a-0-s b-50-s 60"), lineage("a-0-s 900")
+    assert [find_conflict(*copies, uptime_s=each) for each in (0, RECENT_S)] == [BEHIND, DIVERGED]
+
+
+@pytest.mark.parametrize(("primary", "conflict"), [("a-0-s c-50-s 50", None), ("c-0-s 0", BEHIND)])
+def test_demoted_stray_gives_up_only_its_own_writes(primary: str, conflict: Conflict | None) -> None:
+    assert find_conflict(lineage(primary), lineage("a-0-s b-40-m 900"), uptime_s=0, is_stray=True) is conflict
+
+
+@pytest.mark.parametrize("text", [b"", b"a-0-x", b"a-0-s/\xff", b"a-0-s/" * BRANCHES_MAX + b"a-0-s"])
 def test_malformed_branches_count_as_none(text: bytes) -> None:
     assert parse_branches(text) == ()
-
-
-def test_old_file_from_an_abandoned_failover_does_not_count_as_chosen() -> None:
-    primary = Lineage(parse_branches(b"a-0-s-1/b-50-f-2/d-90-s-4"), 90)
-    replica = Lineage(parse_branches(b"a-0-s-1/c-40-f-3"), 60)
-    assert find_conflict(primary, replica, 4, is_stray=False) is Conflict.DIVERGED

@@ -120,3 +120,17 @@ def test_replica_remembers_sentinel_and_its_lineage(processes: SimulatedProcesse
     replica.call("REPLICAOF", primary.host, primary.port)
     wait_until(lambda: not replica.call("DBSIZE"), "the operator's choice counts")
     assert primary.call("INCR", "n") == 1
+
+
+@in_virtual_time
+def test_keys_from_before_the_first_replica_outweigh_a_new_write(processes: SimulatedProcesses) -> None:
+    primary = processes.node(**OPTIONS)
+    primary.call("MSET", *range(200))
+    primary.call("PUBLISH", HELLO_CHANNEL, "hello")
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", **OPTIONS)
+    wait_until(lambda: in_sync(primary, replica), "the replica follows")
+    primary.kill()
+    primary.start()
+    primary.call("SET", "new", 1)
+    wait_until(lambda: replica.info("replication").get("sync_conflict") == "behind", "the replica reconnects")
+    assert replica.call("DBSIZE") == 100

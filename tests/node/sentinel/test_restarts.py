@@ -8,7 +8,7 @@ from copy import deepcopy
 import pytest
 from pyredis_cluster.admin.sentinel import read_group
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.node.replication.lineage import RECENT_S, Branch, Cause, Conflict, Lineage, find_conflict
+from pyredis_cluster.node.replication.lineage import RECENT_S, Conflict
 
 from tests.node.sentinel.group import Group, is_writable, kill, request_failover, shut_down, simulated_group, with_seeds
 from tests.simulator.nodes.checks import find_unrecovered
@@ -115,7 +115,8 @@ def lose_a_write(world: World, *, is_empty: bool = False) -> None:
     primary, replica = world.data_nodes
     primary.call("SAVE")
     files = Directory() if is_empty else deepcopy(primary.machine.disk.find("/data"))
-    primary.call("SET", "later", 1)
+    for _ in range(10):
+        primary.call("SET", "later", 1)
     settle(world)
     replica.call("SAVE")
     kill(replica)
@@ -130,13 +131,25 @@ def lose_a_write(world: World, *, is_empty: bool = False) -> None:
 def test_new_writes_and_restarts_do_not_hide_a_loss(world: World, is_empty: bool, restarts: int) -> None:
     primary, replica = world.data_nodes
     lose_a_write(world, is_empty=is_empty)
+    wait_for(world, lambda: primary.data.replication.guard.is_monitored)
     primary.call("SET", "newer", "x" * 50_000)
     for _ in range(restarts):
         shut_down(primary)
         start(world, primary)
     replica.start()
+    world.scheduler.sleep(10)
+    assert [each.call("KEYS", "*") for each in (primary, replica)] == [[b"newer"], [b"later"]]
+
+
+@pytest.mark.parametrize("is_empty", [False, True])
+@simulated(topology="sentinel", replicas=1, persistence="everysec")
+def test_primary_yields_if_it_has_written_less_than_it_has_lost(world: World, is_empty: bool) -> None:
+    primary, replica = world.data_nodes
+    lose_a_write(world, is_empty=is_empty)
+    primary.call("SET", "newer", 1)
+    replica.start()
     settle(world)
-    assert primary.call("MGET", "later", "newer") == [b"1", None]
+    assert primary.call("KEYS", "*") == [b"later"]
     assert has_set_aside(primary, b"newer")
 
 
@@ -257,12 +270,55 @@ def test_hellos_are_not_later_data(world: World) -> None:
     assert replica.call("MGET", "saved", "new") == [b"1", b"1"]
 
 
-def test_failover_to_an_empty_server_is_a_choice_only_within_its_own_history() -> None:
-    restart = Branch("restart", 0, Cause.START, 100)
-    promoted = Lineage((restart, Branch("promotion", 500, Cause.EMPTY, 105)), 900)
-    good_copy = Lineage((Branch("original", 0, Cause.START, 1),), 300)
-    assert find_conflict(promoted, good_copy, 110, is_stray=False) is Conflict.BEHIND
-    assert find_conflict(promoted, Lineage((restart,), 700), 110, is_stray=False) is None
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_expired_key_does_not_cost_the_new_writes_of_a_crashed_primary(world: World) -> None:
+    primary, replica = world.data_nodes
+    primary.call("CONFIG", "SET", "save", "")
+    primary.call("SET", "brief", 1, "PX", 500)
+    primary.call("SAVE")
+    world.scheduler.sleep(1)
+    replica.process.freeze()
+    kill(primary)
+    start(world, primary)
+    primary.call("SET", "new", "x" * 100)
+    replica.process.thaw()
+    world.scheduler.sleep(10)
+    assert is_writable(primary) and primary.call("EXISTS", "new")
+
+
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_detached_replica_that_restarts_does_not_replace_a_cleanly_restarted_primary(world: World) -> None:
+    primary, detached, _ = world.data_nodes
+    shut_down(primary)
+    detached.call("REPLICAOF", "NO", "ONE")
+    detached.call("SET", "stray", "x" * 1000)
+    shut_down(detached)
+    start(world, primary)
+    primary.call("SET", "new", 1)
+    start(world, detached)
+    world.scheduler.sleep(10)
+    assert is_writable(primary) and primary.call("KEYS", "*") == [b"new"]
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+@simulated_group(persistence="rdb")
+def test_emptied_group_fails_over_without_the_good_copy_and_does_not_erase_it(world: World, is_planned: bool) -> None:
+    primary, emptied, good = world.data_nodes
+    primary.call("SET", "good", "x" * 1000)
+    settle(world)
+    shut_down(good)
+    for node in (primary, emptied):
+        kill(node)
+        node.machine.disk.root.change({"data": Directory()})
+    for node in (primary, emptied):
+        start(world, node)
+    primary.call("SET", "new", 1)
+    world.scheduler.sleep(15)
+    request_failover(world.sentinels[0]) if is_planned else kill(primary)
+    assert world.timeline.wait_for_line("+switch-master", 10)
+    start(world, good)
+    world.scheduler.sleep(30)
+    assert [each.call("KEYS", "*") for each in (emptied, good)] == [[b"new"], [b"good"]]
 
 
 @simulated(topology="sentinel", replicas=2, persistence="rdb")
@@ -287,5 +343,6 @@ def test_diverged_replica_does_not_win_when_the_primary_restarts_again(world: Wo
     wait_for(world, lambda: stale.data.replication.link.conflict is Conflict.DIVERGED)
     kill(primary)
     start(world, primary)
-    settle(world)
-    assert primary.call("GET", "later") == b"1" and has_set_aside(stale, b"tail")
+    wait_for(world, lambda: is_writable(follower))
+    world.scheduler.sleep(20)
+    assert primary.call("GET", "later") == b"1" and stale.call("EXISTS", "tail")

@@ -175,6 +175,13 @@ def test_primary_hands_over_only_if_it_will_reject_writes(world: World, may_conf
 # Primaries that restart with less data
 
 
+def start_with_data(world: World) -> Group:
+    """Return a group that has more data than its client writes in a minute."""
+    world.data_nodes[0].call("SET", "old", "x" * 30_000)
+    wait_for(world, lambda: all(each.call("EXISTS", "old") for each in world.data_nodes))
+    return Group(world)
+
+
 @with_seeds(0, 6, 60)
 @simulated_group(sentinels=1, quorum=1)
 def test_replicated_writes_survive_an_empty_restart_of_the_primary_at_any_time(world: World, seed: int) -> None:
@@ -231,7 +238,7 @@ def test_planned_restart_loses_no_write_if_a_sentinel_misses_the_election(world:
 @pytest.mark.parametrize("is_forced", [False, True])
 @simulated_group(persistence="always")
 def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced: bool) -> None:
-    group = Group(world)
+    group = start_with_data(world)
     _, empty, other = group.servers
     written = read_writes(other)
     for server in group.servers:
@@ -252,7 +259,7 @@ def test_empty_replica_that_returns_first_erases_no_copy(world: World, is_forced
 @pytest.mark.parametrize("lost", ["/data/appendonlydir", "/data"])
 @simulated_group(sentinels=1, quorum=1, replicas=1, persistence="always")
 def test_primary_that_has_lost_its_files_yields_to_a_late_replica(world: World, lost: str) -> None:
-    group = Group(world)
+    group = start_with_data(world)
     (sentinel,), (primary, replica) = group.sentinels, group.servers
     replicated = read_writes(replica)
     for node in world.nodes:
@@ -271,7 +278,7 @@ def test_primary_that_has_lost_its_files_yields_to_a_late_replica(world: World, 
 @exhaustive
 @simulated_group(sentinels=1, quorum=1, replicas=1)
 def test_empty_primary_does_not_erase_a_replica_that_may_not_lead(world: World) -> None:
-    group = Group(world)
+    group = start_with_data(world)
     primary, replica = group.servers
     replica.call("CONFIG", "SET", "replica-priority", 0)
     group.wait_until_stable()
@@ -285,7 +292,7 @@ def test_empty_primary_does_not_erase_a_replica_that_may_not_lead(world: World) 
 @with_seeds(0, 6, 100)
 @simulated_group(sentinels=1, quorum=1, persistence="always")
 def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: World, seed: int) -> None:
-    group = Group(world)
+    group = start_with_data(world)
     group.wait_until_stable()
     old = {server: deepcopy(server.machine.disk.find("/data")) for server in group.servers}
     configs = {server: config_of(server).copy() for server in group.servers}

@@ -36,7 +36,9 @@ STOPS = "after about 2 s; it has stopped by then"
 WAIT = "`WAIT 1 0` after a write returns once a replica has it."
 KEEPS = "A monitored replica does not give up later data for a primary that has restarted with less"
 REPLACES = "Sentinel promotes the replica with the latest data from before the restart."
+YIELDS = "The primary yields only if that costs no writes, or only writes of the first minute after its restart"
 
+YIELD_S = 60
 REPORT_WAIT_MS = 60
 """How long a replica must wait for the current positions of the other replicas."""
 DEADLINE_MAX_S = 5
@@ -255,6 +257,10 @@ class SentinelRules(Rules):
             self._on_restart(shard, old, version)
             return
         restarts, self._restarts = self._restarts, []
+        if selection.is_primary_behind and old.process.is_alive and not selection.is_forced:
+            writes = (each for each in shard.history.acknowledged.ancestors() if each.is_write)
+            kept = next((each for each in writes if not 0 <= each.time_s - old.started_s < YIELD_S), ROOT)
+            yield Claim(old, [kept], YIELDS)
         if restart := self._find_undone(restarts, selection, version):
             # "The writes that the primary has taken since its restart are set aside."
             yield Claim(old, [restart.kept], REPLACES, history=restart.acknowledged)
