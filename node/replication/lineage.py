@@ -127,7 +127,9 @@ def find_conflict(primary: Lineage, replica: Lineage, *, uptime_s: int, is_stray
     """
     (kept, since), (reached, own) = primary.split(replica), replica.split(primary)
     is_related, shared = primary.is_related(replica), min(kept, reached)
-    claimed = min(reached, replica.offset) if is_stray and is_related else replica.offset
+    claimed = replica.offset
+    if is_stray and is_related:
+        claimed, own = min(reached, claimed), ()
     if not since or claimed <= shared or _is_chosen(since[-1], claimed):
         return None
     # Without a common ID, a replica may simply be older than the oldest branch that the primary remembers.
@@ -150,5 +152,4 @@ def _is_chosen(current: Branch, replica_offset: int) -> bool:
 def _is_dropped_tail(primary: Branches, replica: Branches) -> bool:
     """Return whether two histories, given from where they part, differ because of a failover and not of a restart."""
     # 1. B is promoted, and saves. 2. C is promoted instead, and later B again. 3. B restarts with that old file.
-    is_only_failover = primary[0].cause is Cause.FAILOVER and not has_cause(replica, Cause.FAILOVER)
-    return is_only_failover or not has_cause(primary, Cause.START)
+    return (primary[0].cause is Cause.FAILOVER and not replica) or not has_cause(primary, Cause.START)

@@ -36,6 +36,8 @@ def choose_follower(group: Group) -> DataServer | None:
         follows_alias = not group.find_node(report.upstream) and report.replid == group.primary.report.replid
         return node.follows(group.primary) or follows_alias
 
+    if _list_later(group):  # The primary is about to yield, and its followers lack the same data.
+        return None
     followers = (node for node in group.replicas if _is_willing(node) and is_in_sync(node))
     return min(
         followers, key=lambda node: (node.report.priority, -node.report.offset, node.report.run_id), default=None

@@ -32,6 +32,7 @@ HISTORIES = {
     "tail that a failover has dropped": ("a-0-s b-50-f c-60-s 60", "a-0-s 900", None),
     "two failovers from one history": ("a-0-s b-50-f 60", "a-0-s c-40-f 900", None),
     "old file from an abandoned failover": ("a-0-s b-50-f d-90-s 90", "a-0-s c-40-f 60", DIVERGED),
+    "old file from a failover that a restart has undone": ("a-0-s b-40-f d-90-s 90", "a-0-s c-40-s 99", DIVERGED),
     "replaced primary": ("a-0-s c-50-s 50", "a-0-s b-40-f 45", DIVERGED),
     "detached replica": ("a-0-s c-50-s 60", "a-0-s b-50-m 900", DIVERGED),
     "restarted stray": ("a-0-s b-40-m c-50-s 50", "a-0-s 900", DIVERGED),
