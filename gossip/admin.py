@@ -459,12 +459,12 @@ def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> Non
     """
     core.advance(now_ms)
     require_primary(core)
-    _require_no_handoff_or_election(core)
+    _require_no_handoff_or_election(core, reserved_epoch=epoch)
     if epoch > core.current_epoch + COUNTER_STEP_MAX:
         raise ClusterError(f"Invalid config epoch specified: {epoch}")
     for node in core.nodes.values():
         if node.owned & slots:
-            _require_uncontested(core, node)
+            _require_uncontested(core, node, epoch)
         if (node.owned & slots or node is core.myself) and node.config_epoch >= epoch:
             raise StaleEpoch(f"{node.id} has a configEpoch above {epoch}")
     drop_moves(core.slot_map.importing, slots)
@@ -503,11 +503,11 @@ def _on_move_changed(core: ClusterCore, slot: int) -> None:
     core.outbox.persist()  # A node that forgot an IMPORTING slot in a crash would delete its keys.
 
 
-def _require_no_handoff_or_election(core: ClusterCore) -> None:
+def _require_no_handoff_or_election(core: ClusterCore, *, reserved_epoch: int = 0) -> None:
     """Reject a new epoch while it would decide the outcome of a slot handoff or an election."""
     if core.handoff.is_in_progress():
         raise ClusterError("Slots are being handed off, try again later")
-    _require_uncontested(core, core.myself)
+    _require_uncontested(core, core.myself, reserved_epoch)
 
 
 def _require_current_role(core: ClusterCore) -> None:
@@ -517,12 +517,9 @@ def _require_current_role(core: ClusterCore) -> None:
         raise ClusterError(f"This master may have been replaced ({core.health.reason}), try again later")
 
 
-def _require_uncontested(core: ClusterCore, primary: ClusterNode) -> None:
-    """Reject an epoch change that could undo the writes of a replica that is being elected in place of `primary`.
-
-    Reserved epochs cannot do that, but admin commands take epochs without a vote.
-    """
-    if core.voter.is_contested(primary):
+def _require_uncontested(core: ClusterCore, primary: ClusterNode, reserved_epoch: int) -> None:
+    """Reject an epoch change during an election to replace `primary`, because one would undo the other's writes."""
+    if core.voter.is_contested(primary, reserved_epoch):
         raise ClusterError(f"A replica of {primary.id} asks for votes to take its place, try again later")
 
 

@@ -373,6 +373,8 @@ class ClusterNode:
     """Failure reports about it by voter ID: the time and the record version of each."""
     contested_at_ms: float = NEVER
     """When a replica last asked for this node's vote to replace it."""
+    contested_epoch: int = 0
+    """The highest epoch of such a request."""
     voted_at_ms: float = NEVER
     """When this node last voted for it as a candidate."""
     reserved_epoch: int = 0

@@ -138,7 +138,7 @@ class Voter:
         epoch, raw, slots_epoch, claim, manual, needed_pause = message.body
         primary = self._view.nodes.get(raw.hex())
         if primary is not None:
-            primary.contested_at_ms = self._clock.now_ms
+            primary.contested_at_ms, primary.contested_epoch = self._clock.now_ms, max(primary.contested_epoch, epoch)
         if not self.can_vote():
             return
         # A winner that has not heard of sync mode would start its epoch without checking the in-sync set.
@@ -213,9 +213,13 @@ class Voter:
         # 4. Both acknowledge writes. So A has to wait until B has given up, or a majority has marked B as FAIL.
         return self._poll_candidates(self._view.member_index.replicas_of(primary.id))
 
-    def is_contested(self, primary: ClusterNode) -> bool:
-        """Return whether a replica has just asked to replace `primary`. This ends even if no majority is left."""
-        if self._clock.has_waited(primary.contested_at_ms, VOTE_HOLD_MS):
+    def is_contested(self, primary: ClusterNode, reserved_epoch: int) -> bool:
+        """Return whether a replica has just asked to replace `primary`. This ends even if no majority is left.
+
+        An election is over once `primary` has a later epoch, or a majority has reserved one for a move of slots.
+        """
+        is_over = primary.contested_epoch < max(primary.config_epoch, reserved_epoch)
+        if is_over or self._clock.has_waited(primary.contested_at_ms, VOTE_HOLD_MS):
             return False
         return self._clock.now_ms - primary.contested_at_ms < VOTE_HOLD_MS or self.may_elect_successor(primary)
 

@@ -162,10 +162,9 @@ async def test_subscriber_follows_a_migrated_slot(
     target = next(node for node in publisher.get_primaries() if node != source)
     slot = publisher.keyslot("moving")
     moved = ["SLOTSRANGE", slot, slot, "NODE", publisher.cluster_myid(target)]
+    publisher.execute_command("CLUSTER MIGRATESLOTS", *moved, target_nodes=source)
     with trio.fail_after(TIMEOUT_S):
         while not messages.wrapped.gaps:
-            with suppress(RedisError):  # Just after an earlier test's failover, the target may refuse the first job.
-                publisher.execute_command("CLUSTER MIGRATESLOTS", *moved, target_nodes=source)
             await messages.get_message(timeout=0.05)
     assert links(messages) == [target.port]
     publisher.spublish("moving", "here")

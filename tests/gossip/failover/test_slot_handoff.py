@@ -74,7 +74,7 @@ def test_bumpepoch_is_rejected_while_slots_are_unreleased(target: Bench) -> None
 @pytest.mark.parametrize("whose", [1, 2])
 def test_claim_is_rejected_while_either_primary_is_being_replaced(whose: int) -> None:
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
-    ask_to_replace(bench, whose)
+    ask_to_replace(bench, whose, epoch=11)
     with pytest.raises(ClusterError, match="asks for votes"):
         admin.claim_slots(bench.core, MOVED, 9, bench.now_ms)
     admin.claim_slots(bench.core, MOVED, 9, bench.now_ms + VOTE_HOLD_MS)
@@ -83,15 +83,31 @@ def test_claim_is_rejected_while_either_primary_is_being_replaced(whose: int) ->
 def test_bumpepoch_is_rejected_while_the_primary_is_being_replaced() -> None:
     """A higher epoch than the successor's would undo the successor's writes."""
     bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
-    ask_to_replace(bench, 1)
+    ask_to_replace(bench, 1, epoch=5)
     with pytest.raises(ClusterError, match="asks for votes"):
         admin.bump_epoch(bench.core, bench.now_ms)
     assert admin.bump_epoch(bench.core, bench.now_ms + VOTE_HOLD_MS)
 
 
-def ask_to_replace(bench: Bench, number: int) -> None:
+@pytest.mark.parametrize("whose", [1, 2])
+def test_claim_is_accepted_under_an_epoch_that_was_reserved_after_the_election(whose: int) -> None:
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    ask_to_replace(bench, whose, epoch=5)
+    admin.claim_slots(bench.core, MOVED, 9, bench.now_ms)
+    assert bench.core.myself.owned & MOVED == MOVED
+
+
+def test_bumpepoch_is_accepted_once_the_primary_has_a_later_epoch_than_the_election() -> None:
+    bench = Bench(record(1, slots=slot_set.range_mask(0, 99), config_epoch=1), SOURCE, THIRD)
+    ask_to_replace(bench, 1, epoch=5)
+    bench.core.config_epoch.raise_epoch(6)
+    bench.core.view.current_epoch = 7
+    assert admin.bump_epoch(bench.core, bench.now_ms)
+
+
+def ask_to_replace(bench: Bench, number: int, *, epoch: int) -> None:
     """Deliver a request for a vote to replace the given primary."""
-    bench.receive(3, Kind.AUTH_REQUEST, 5, bytes.fromhex(record(number).id), 3, 0, False, 0, epoch=3)
+    bench.receive(3, Kind.AUTH_REQUEST, epoch, bytes.fromhex(record(number).id), 3, 0, False, 0, epoch=3)
 
 
 def test_unreleased_slots_stay_unserved_after_a_restart(target: Bench) -> None:
