@@ -113,12 +113,21 @@ class Durability:
             self._update_replica_count()
             self.output.enable()
         else:
-            if self.is_sync or not core.durability.mode_epoch or self.output.lag_ms > SWITCH_LAG_MAX_MS:
+            if not self._may_send_held_output():
                 self.discard(halt_reason or "this node is not the leader any more")
             self._set_rejects_writes(rejects_writes=False)
             self.output.disable()
         self.context.admission.toggle(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command, on=bool(halt_reason))
         self.blocking.check_conditions()
+
+    def _may_send_held_output(self) -> bool:
+        """Return whether the cluster has switched to async mode, in which this node would have sent that output."""
+        myself, epoch = self._core.myself, self._journal.epoch
+        has_switched = not self.is_sync and self._core.durability.mode_epoch > 0
+        # 1. B is elected in sync mode, and runs a write before its epoch starts. 2. The mode changes, and B replies.
+        # 3. B crashes. The write does not count towards B's position, so a copy without the write can be chosen.
+        has_epoch = myself.is_primary and epoch.shard_id == myself.record.shard_id and epoch.end_offset is None
+        return has_switched and has_epoch and self.output.lag_ms <= SWITCH_LAG_MAX_MS
 
     def discard(self, reason: str) -> None:
         """Disconnect the clients whose pending output may reveal writes that will never be committed."""

@@ -7,9 +7,11 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.membership import add_node, forget_node
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.sync.client import ClusterClient
-from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.errors import NodeRefused, NodeUnreachable
+from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from tests.simulator.nodes.datagrams import drop_kinds
 from tests.simulator.nodes.machine.network import StreamSocket
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import World
@@ -121,3 +123,33 @@ def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: W
 @simulated(topology="standalone", replicas=1)
 def test_waitaof_does_not_count_a_replica_without_an_aof_at_offset_0(world: World) -> None:
     assert world.data_nodes[0].call("WAITAOF", 0, 1, 50) == [0, 0]
+
+
+@simulated(topology="cluster", shards=2)
+def test_switch_to_async_does_not_acknowledge_a_write_from_before_the_epoch(world: World) -> None:
+    _, other, replica, _ = world.nodes
+    other.call("CONFIG", "SET", "cluster-durability", "sync")
+    settle(world)
+    with world.network.filter_datagrams(drop_kinds([Kind.PROMISE])), replica.connect() as connection:
+        replica.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: not replica.data.state.is_replica)
+        connection.begin([("SET", "b", 1)])
+        wait_for(world, lambda: replica.data.keyspace.count_in_slot(key_slot(b"b")))
+        other.call("CONFIG", "SET", "cluster-durability", "async")
+        with pytest.raises(NodeUnreachable):
+            connection.finish()
+    assert replica.call("SET", "b", 2) == b"OK"
+
+
+@pytest.mark.parametrize("is_source", [True, False])
+@simulated(topology="cluster", shards=2)
+def test_slot_can_move_right_after_a_primary_has_got_its_role_back(world: World, is_source: bool) -> None:
+    primary, other, replica, _ = world.nodes
+    for node in (replica, primary):
+        node.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda node=node: node.core.myself.is_primary)
+        settle(world)
+    source, target, slot = (primary, other, 0) if is_source else (other, primary, 16383)
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
+    settle(world)
+    assert target.data.cluster.owns_all([slot])
