@@ -10,9 +10,10 @@ from itertools import count
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
+from pyredis_cluster.node.host.system import HOST
 
 from tests.simulator.nodes.checks import fingerprint
-from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.script import run_inside, settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
@@ -220,3 +221,14 @@ def test_replica_that_restarts_with_a_new_increment_stays_in_its_database(world:
     replica.start()
     settle(world)
     assert fingerprint(replica) == fingerprint(primary)
+
+
+@simulated(topology="cluster", replicas=0)
+def test_setting_that_cannot_be_applied_is_retried_ever_less_often(world: World) -> None:
+    [node], manifest = world.nodes, "appendonlydir/appendonly.aof.manifest"
+    run_inside(world, node, lambda: (HOST.mkdir("appendonlydir"), HOST.touch(manifest)))
+    node.call("CATALOG", "SET", "appendonly", "yes")
+    world.scheduler.sleep(10)
+    assert 0 < sum("belongs to another node" in line for line in world.timeline.lines) < 10
+    run_inside(world, node, lambda: HOST.unlink(manifest))
+    wait_for(world, lambda: node.data.append_only.is_on)

@@ -35,6 +35,9 @@ PENDING_MAX: Final = 1024
 SUMMARY_MAX: Final = 256
 REPLY_TIMEOUT_MS: Final = CHANGE_TIMEOUT_MS + 30_000
 """Longer than the limit on the change itself, whose error says more."""
+RETRY_MIN_MS: Final = 100
+RETRY_MAX_MS: Final = 10_000
+"""The delays before a failed setting is applied again. An attempt can write to the log, create files or fork."""
 
 Outcome = Callable[[], Awaitable[int | CommandError]]
 """The function with which a reactor task waits for the version that a change has made, or for its error."""
@@ -85,6 +88,7 @@ class CatalogService:
         self._admin_queue, self._metadata_queue = _Queue(), _Queue()
         self._logged_history = self.catalog.history
         self._logged_errors: dict[str, str] = {}
+        self._retry_at_ms, self._retry_delay_ms = 0, RETRY_MIN_MS
         streams.handlers[Purpose.CATALOG] = self._local.serve
         driver.handle(effects.CatalogsChanged, lambda effect: self._local.wake())
         driver.handle(effects.DropCatalog, lambda effect: self._drop())
@@ -198,6 +202,9 @@ class CatalogService:
 
     def _apply_settings(self) -> None:
         self._settings.apply(self.catalog, is_loading=self._is_loading())
+        has_failed = self._settings.errors and not self._is_loading()
+        self._retry_delay_ms = min(2 * self._retry_delay_ms, RETRY_MAX_MS) if has_failed else RETRY_MIN_MS
+        self._retry_at_ms = self._context.clock.monotonic_ms + self._retry_delay_ms if has_failed else 0
 
     def apply_metadata_soon(self) -> None:
         if self.catalog.stamp.version:
@@ -210,7 +217,7 @@ class CatalogService:
             self._submit(self._metadata_queue, *needed)
 
     def cron(self) -> None:
-        if self._settings.errors:
+        if self._settings.errors and self._context.clock.monotonic_ms >= self._retry_at_ms:
             self._apply_settings()
         self.on_time_slice()
         errors = self._settings.errors | self.users.errors | self._metadata.errors
