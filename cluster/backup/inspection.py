@@ -192,7 +192,7 @@ def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | Non
     return Repair(
         f"{loss} ({counted(lost_bytes, 'byte')})" if lost_bytes else loss,
         sizes,
-        removed=[Path(inventory.locate(files.manifest_path))],
+        removed=[Path(files.manifest_path.with_suffix(suffix)) for suffix in inventory.SUFFIXES],
     )
 
 

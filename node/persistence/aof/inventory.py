@@ -52,9 +52,9 @@ def check(manifest_path: PurePath, manifest: Manifest) -> dict[FileEntry, int]:
     return dict(zip(recorded.files, sizes, strict=False))
 
 
-def save_synced_size(manifest_path: PurePath, entry: FileEntry, size: int, *, durable: bool = False) -> None:
+def save_synced_size(manifest_path: PurePath, number: int, size: int, *, durable: bool = False) -> None:
     """Record a finished fsync. Unless that is `durable`, a power cut may leave an earlier record, which proves less."""
-    path, record = manifest_path.with_suffix(_SYNCED), _add_checksum(b"%020d %020d\n" % (entry.number, size))
+    path, record = manifest_path.with_suffix(_SYNCED), _add_checksum(b"%020d %020d\n" % (number, size))
     with suppress(OSError):
         if durable:
             write_atomically(path, [record])

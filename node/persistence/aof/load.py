@@ -1,6 +1,6 @@
 """Load the AOF in bounded steps: the base file, then the incremental files (Redis: loadAppendOnlyFiles).
 
-An incomplete transaction is never applied. Only the last file may end early or lack unsynced pages. It is then
+An incomplete transaction is never applied. Only the last file may lack writes that were not synced. It is then
 truncated to its valid prefix. Anything else that is invalid raises DamageError.
 """
 
@@ -119,6 +119,9 @@ class AofLoad:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
         self._adopt_history(commands)
+        if reader.size < reader.synced_size:
+            remedy = f"If it was shortened on purpose, delete {self._files.name}.synced"
+            raise DamageError(path, commands.applied, f"{reader.synced_size} bytes of it had been synced. {remedy}")
         if is_damaged:
             reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
             raise DamageError(path, commands.applied, f"{reason} reading the append only file {entry.name}")
@@ -136,7 +139,7 @@ class AofLoad:
         if entry.kind == BASE and files.manifest.increments:
             return files.size(entry)
         size = inventory.read_synced_size(files.manifest_path, entry)
-        if size is not None and size > files.size(entry):  # An operator may shorten the file, as in Redis.
+        if size is not None and size > files.size(entry) and not self._first_with_id:  # Redis has created this AOF.
             log.warning("%s has been shortened, and lacks writes: %d bytes had been synced.", entry.name, size)
             size = None
         if size is None:

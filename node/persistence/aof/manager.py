@@ -121,6 +121,8 @@ class AppendOnlyFile:
         self.rewriting = AofRewriter(self)
         self._disk = Disk()
         self._writer: AofWriter | None = None
+        self._file_number = 0
+        """The number of the writer's file. After a failed `next_file`, the manifest lists a later one."""
         self._next_sync_ms = self._postponed_since_ms = self._logged_ms = 0
         self._config.on_change("appendonly", self._on_appendonly_change)
         self._config.on_change("aof-disable-auto-gc", self.rewriting.clean)
@@ -150,7 +152,7 @@ class AppendOnlyFile:
             last = manifest.increments[-1]
             self._write_to(files.path(last), last.number)
             if (inventory.read_synced_size(files.manifest_path, last) or 0) != self.size:  # It may have been shortened.
-                inventory.save_synced_size(files.manifest_path, last, self.size, durable=True)
+                inventory.save_synced_size(files.manifest_path, last.number, self.size, durable=True)
             if manifest != files.manifest:
                 files.put(manifest)
             else:
@@ -169,7 +171,7 @@ class AppendOnlyFile:
             self.reactor.commit_barrier.append(self.flush)
         else:
             self._writer.close()
-        self._writer = writer
+        self._writer, self._file_number = writer, number
 
     def _select_header(self) -> bytes:
         """Return the SELECT that starts an empty file on a replica. On a primary, make the journal emit one."""
@@ -227,13 +229,14 @@ class AppendOnlyFile:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = _TRANSITIONS.move(self.state, State.ON)
+            self.on_synced(self._writer.synced_size if self._writer else 0)  # The record may be an earlier AOF's.
             self.context.admission.remove(Admission.AOF_REBUILD)
             self.blocking.check_conditions()
 
     def on_synced(self, size: int) -> None:
         """Record how much of the current file is on disk, so that damage to it cannot pass for a power cut."""
-        if self.is_on and (increments := self.files.manifest.increments):
-            inventory.save_synced_size(self.files.manifest_path, increments[-1], size)
+        if self.is_on:
+            inventory.save_synced_size(self.files.manifest_path, self._file_number, size)
 
     @property
     def size(self) -> int:

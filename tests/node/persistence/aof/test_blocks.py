@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.node.persistence.aof import blocks
+from pyredis_cluster.node.persistence.aof import blocks, manager
 from pyredis_cluster.node.storage.codecs.errors import DamageError
 
 from .test_manager import DIRECTORY, INCREMENT, MANIFEST, Start, rewrite, start, write
@@ -62,7 +64,7 @@ def test_no_flipped_bit_or_shortened_file_changes_the_data(start: Start, preambl
     for path in DIRECTORY.iterdir():
         data = path.read_bytes()
         variants = [(int.from_bytes(data) ^ 1 << bit).to_bytes(len(data)) for bit in range(0, 8 * len(data), stride)]
-        variants += [data[:size] for size in range(0, len(data), stride) if "incr" not in path.name]
+        variants += [data[:size] for size in range(0, len(data), stride)]
         for variant in variants:
             with replaced(path, variant):
                 assert load(node) in (None, VALUES), variant
@@ -135,6 +137,44 @@ def test_redis_and_this_node_can_take_turns_at_one_file(start: Start) -> None:
         node.server.append_only.close()
         INCREMENT.write_bytes(INCREMENT.read_bytes() + encode_command([b"RPUSH", b"list", value]))
     assert load(node) == [value for value in VALUES for _ in range(2)]
+
+
+def test_shortened_file_loads_once_the_operator_has_removed_the_record(start: Start) -> None:
+    first, *_ = push_all(node := start(appendfsync="always"))
+    node.server.append_only.close()
+    os.truncate(INCREMENT, first)
+    with pytest.raises(DamageError, match=f"on purpose, delete {SYNCED.name}"):
+        start()
+    SYNCED.unlink()
+    assert load(node) == VALUES[:1]
+
+
+def test_aof_that_redis_has_created_can_be_shortened(start: Start) -> None:
+    """Redis's own tests do that between two starts."""
+    DIRECTORY.mkdir()
+    MANIFEST.write_text(f"file {INCREMENT.name} seq 1 type i\n")
+    for count in (2, 1):
+        INCREMENT.write_bytes(encode_command([b"RPUSH", b"list", b"a"]) * count)
+        assert start().ask("LLEN", "list") == count
+
+
+def test_fsync_is_not_recorded_for_a_file_that_could_not_be_opened(start: Start) -> None:
+    node = start(appendfsync="always")
+    with patch.object(manager, "AofWriter", side_effect=OSError), pytest.raises(OSError):
+        node.server.append_only.rewriting.begin()
+    push_all(node)
+    assert load(node) == VALUES
+
+
+def test_record_of_a_deleted_aof_does_not_apply_to_the_next_one(start: Start) -> None:
+    push_all(node := start(appendfsync="always"))
+    node.server.append_only.close()
+    for path in {*DIRECTORY.iterdir()} - {SYNCED}:
+        path.unlink()
+    node = start(appendonly="no")
+    node.ask("CONFIG", "SET", "appendonly", "yes")
+    node.server.persistence.child.wait()
+    assert load(node) == []
 
 
 def test_missing_manifest_is_damage(start: Start) -> None:

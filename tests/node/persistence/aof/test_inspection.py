@@ -44,6 +44,18 @@ def test_repair_keeps_the_original_and_leaves_a_prefix(start: Start, pattern: st
     assert len(found) >= {"*.base.*": 0, "*.incr.aof": 2, "*.manifest": 6}[pattern]
 
 
+def test_loss_of_whole_synced_writes_is_reported_until_it_is_repaired(start: Start) -> None:
+    write(node := start(), "SET", "a", 1)
+    size = INCREMENT.stat().st_size
+    write(node, "SET", "a", 2)
+    node.server.append_only.close()
+    os.truncate(INCREMENT, size)
+    result = run("inspect", ".")
+    assert result.exit_code == 1 and "had been synced" in result.output
+    succeed("inspect", ".", "--repair")
+    assert start().ask("GET", "a") == b"1"
+
+
 def test_manifest_is_rebuilt_from_the_file_names(start: Start) -> None:
     write(start(), "SET", "a", 1)
     for suffix in ("manifest", "inventory"):
