@@ -114,7 +114,8 @@ def interrupted_child(run: Injection) -> Steps:
     if node.data.state.is_replica and run.rng.random() < 0.6:
         commands = [["DEBUG", "CHANGE-REPL-ID"], ["CLIENT", "KILL", "TYPE", "master"]]
     with node.connect() as connection:
-        connection.begin(commands)
+        # `begin` may send only a part. A replica that changes its ID but keeps its link would never count as in sync.
+        connection.begin([["MULTI"], *commands, ["EXEC"]] if len(commands) > 1 else commands)
         for _ in range(run.rng.randint(1, len(commands) or 1)):
             world.timeline.wait_for_line("started by pid", world.settings.timeout_ms / 1000)
     name = run.rng.choice(["kill-child", "kill-child", "full-disk", "failing-disk", "restart", "reset-connections"])
