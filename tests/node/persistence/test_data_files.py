@@ -73,6 +73,8 @@ def test_aof_that_lacks_saved_writes_wins_only_if_an_operator_cut_it(processes: 
     node.call("SAVE")
     node.kill()
     os.truncate(node.directory / INCREMENT, 0)
+    if is_deliberate:
+        (node.directory / "appendonlydir/appendonly.aof.synced").unlink(missing_ok=True)
     for path in [] if is_deliberate else node.directory.glob("appendonlydir/*"):
         os.utime(path, (0, 1))
     node.start()
