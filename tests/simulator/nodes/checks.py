@@ -99,6 +99,7 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
             "sees failed nodes": core.failed,
             "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
             "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),
+            "cannot commit": core.durability.is_sync and core.is_serving() and not core.leadership.can_commit(),
             "is not intact": core.durability.is_sync and not core.durability.is_intact(),
             "is migrating": any(not job.state.is_final for job in data.migrations.jobs()),
             # `tasks` would change the node's state. The import of an open slot waits for `fix`.
