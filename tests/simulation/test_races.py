@@ -14,6 +14,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from tests.simulator.nodes.datagrams import drop_kinds
 from tests.simulator.nodes.machine.network import StreamSocket
 from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.world import World
 from tests.support.simulated import simulated
 
@@ -153,3 +154,18 @@ def test_slot_can_move_right_after_a_primary_has_got_its_role_back(world: World,
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
     settle(world)
     assert target.data.cluster.owns_all([slot])
+
+
+@simulated(topology="cluster", replicas=2, is_sync=True)
+def test_ground_truth_sees_a_former_primary_apply_writes_that_cancel_out(world: World) -> None:
+    Truth(world)
+    primary, replica, _ = world.nodes
+    primary.call("SET", "k", "v")
+    replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: primary.data.state.is_replica)
+    settle(world)
+    with replica.connect() as connection:
+        connection.begin([("BLPOP", "list", 0)])
+        wait_for(world, lambda: replica.data.blocking.clients)
+        assert replica.call("RPUSH", "list", "a") == 1
+        assert connection.finish() == [[b"list", b"a"]]

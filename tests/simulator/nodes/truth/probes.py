@@ -110,8 +110,11 @@ class Probes:
         original(blocking, client, reply)
 
     def _apply(self, copy: Copy, original: Original, *args: Any) -> None:
+        changes = copy.data.keyspace.dirty
         self._run_atomically(copy, original, *args)
         self._truth.observe(copy)
+        if copy.data.keyspace.dirty != changes:
+            self._truth.on_writes_replayed(copy)
 
     def _replace_data(self, copy: Copy, original: Original, *args: Any) -> None:
         self._truth.observe(copy)

@@ -142,6 +142,11 @@ class Truth:
         else:
             self._fail("diverged", f"no primary ever had the data of {copy}: {self._versions.explain(copy.content)}")
 
+    def on_writes_replayed(self, copy: Copy) -> None:
+        """Move a former primary on from its own last version, even if the writes have left its content the same."""
+        if copy.is_loaded and not copy.is_primary and not copy.depth:
+            self._identify(copy)
+
     def on_full_sync(self, copy: Copy, before: Candidates) -> None:
         """Check the snapshot that a replica has just loaded. `before` is empty if the replica had no keys."""
         self.observe_data(copy)
