@@ -197,9 +197,10 @@ class Durability:
         journal.epoch.end(journal.offset)
         # 1. A has a write that too few replicas have. 2. A restarts, or a replica with that write replaces it.
         # 3. The others drop out before they have synced. The write is still in flight, so no client may read it.
-        has_other_copies = len(self._core.copies.holders(self._core.myself)) > 1
-        self.output.committed_changes = -1 if has_other_copies else self.context.keyspace.dirty
-        self._has_unreplicated_writes = has_other_copies and self._rejects_writes
+        myself = self._core.myself
+        may_have_writes = myself.owned != 0 or len(self._core.copies.holders(myself)) > 1
+        self.output.committed_changes = -1 if may_have_writes else self.context.keyspace.dirty
+        self._has_unreplicated_writes = may_have_writes and self._rejects_writes
         self._append_epoch()
 
     def _append_epoch(self) -> None:

@@ -169,3 +169,21 @@ def test_ground_truth_sees_a_former_primary_apply_writes_that_cancel_out(world: 
         wait_for(world, lambda: replica.data.blocking.clients)
         assert replica.call("RPUSH", "list", "a") == 1
         assert connection.finish() == [[b"list", b"a"]]
+
+
+@simulated(topology="cluster", shards=2, is_sync=True, persistence="always", directives={"min-sync-replicas": 1})
+def test_unreplicated_write_stays_hidden_after_its_primary_has_restarted_alone(world: World) -> None:
+    primary, _, replica, _ = world.nodes
+    replica_id = replica.core.myself.id
+    replica.process.freeze()
+    with pytest.raises(NodeUnreachable):
+        primary.call("SET", "b", 1)
+    world.scheduler.sleep(1)
+    primary.call("CLUSTER", "FORGET", replica_id)
+    primary.machine.cut_power()
+    primary.start()
+    wait_for(world, lambda: primary.is_ready and primary.core.leadership.can_commit() and primary.core.health.ok)
+    with pytest.raises(NodeRefused, match="not on enough replicas"):
+        primary.call("GET", "b")
+    primary.call("CONFIG", "SET", "min-sync-replicas", 0)
+    assert primary.call("GET", "b") == b"1"
