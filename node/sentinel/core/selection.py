@@ -171,14 +171,15 @@ def _find_trunk(group: Group, now_ms: int) -> Lineage:
         counts_failovers = not primary.is_primary
 
     def rank(node: DataServer, rival: DataServer) -> tuple[bool, bool, bool, int]:
-        """A failover drops the old primary's tail. Otherwise the history in use wins, and then the longer one."""
+        """Prefer a failover, then the history in use, and then the longer one without a detached replica's writes."""
         report, other = node.report, rival.report.lineage
         reached, own = report.lineage.split(other)
         announced = own[:-1] if report.is_primary else own
         has_failover = counts_failovers and reached > 0 and has_cause(announced, Cause.FAILOVER)
         is_following = node.follows(group.primary) and report.link_down_ms >= 0 and _is_recent(group, node, now_ms)
         is_in_use = is_following and report.offset > report.lineage.find_shared_offset(other)
-        return has_failover, has_failover and node is group.primary, is_in_use, report.inherited_offset
+        length = reached if reached and has_cause(own[:1], Cause.MANUAL) else report.inherited_offset
+        return has_failover, has_failover and node is group.primary, is_in_use, length
 
     best = None
     for node in nodes:

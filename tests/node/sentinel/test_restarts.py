@@ -110,6 +110,20 @@ def test_primary_that_returns_behind_a_partition_loses_its_new_writes_and_sets_t
     assert has_set_aside(primary, b"cut-off")
 
 
+@simulated(topology="sentinel", replicas=2)
+def test_writes_of_a_stray_do_not_count_when_an_empty_primary_is_replaced(world: World) -> None:
+    primary, early, late = world.data_nodes
+    early.call("REPLICAOF", "NO", "ONE")
+    early.call("SET", "stray", "x" * 1000)
+    primary.call("SET", "later", 1)
+    wait_for(world, lambda: late.call("GET", "later"))
+    late.call("REPLICAOF", "NO", "ONE")
+    kill(primary)
+    start(world, primary)
+    settle(world)
+    assert primary.call("KEYS", "*") == [b"later"]
+
+
 def lose_a_write(world: World, *, is_empty: bool = False) -> None:
     """Crash both servers, and start the primary without the key `later`."""
     primary, replica = world.data_nodes

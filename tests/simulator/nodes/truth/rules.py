@@ -73,7 +73,8 @@ class _Selection(NamedTuple):
     reports: list[Report]
     leaders: list[Copy]
     is_forced: bool
-    is_primary_behind: bool
+    yielder: Copy | None
+    """The primary's process, if it has reported that it is behind."""
 
 
 class _Restart(NamedTuple):
@@ -207,6 +208,8 @@ class SentinelRules(Rules):
         self._copies = copies
         self._writers: dict[int, Node] = {}
         """By config epoch."""
+        self._primaries: dict[str, Copy] = {}
+        """By run ID."""
         self._has_operator_chosen = False
         self._latest = 0, world.data_nodes[0].address.port
         self._asked: dict[Node, list[Report]] = {}
@@ -233,13 +236,14 @@ class SentinelRules(Rules):
                 asked = self._asked[sentinel] if is_planned else reports
                 leaders = [each.copy for each in asked if each.copy.term is not None and each.copy.is_loaded]
                 selected = self._copies[self._find_node(failover.selected)]
-                is_behind = bool(group.primary.report.ahead)
-                self._selections[selected] = _Selection(reports, leaders, failover.is_forced, is_behind)
+                yielder = self._primaries[group.primary.report.run_id] if group.primary.report.ahead else None
+                self._selections[selected] = _Selection(reports, leaders, failover.is_forced, yielder)
 
     def _find_node(self, server: DataServer) -> Node:
         return next(node for node in self._world.data_nodes if node.address.port == server.address.port)
 
     def find_term(self, copy: Copy) -> Term | None:
+        self._primaries[copy.data.run_id] = copy
         groups = [each.monitor.group for each in self._world.sentinels if each.server and each.is_ready]
         self._latest = max(((each.config_epoch, each.primary.address.port) for each in groups), default=self._latest)
         epoch, port = self._latest
@@ -257,9 +261,9 @@ class SentinelRules(Rules):
             self._on_restart(shard, old, version)
             return
         restarts, self._restarts = self._restarts, []
-        if selection.is_primary_behind and old.process.is_alive and not selection.is_forced:
+        if (yielder := selection.yielder) and not selection.is_forced:
             writes = (each for each in shard.history.acknowledged.ancestors() if each.is_write)
-            kept = next((each for each in writes if not 0 <= each.time_s - old.started_s < YIELD_S), ROOT)
+            kept = next((each for each in writes if not 0 <= each.time_s - yielder.started_s < YIELD_S), ROOT)
             yield Claim(old, [kept], YIELDS)
         if restart := self._find_undone(restarts, selection, version):
             # "The writes that the primary has taken since its restart are set aside."
@@ -290,7 +294,7 @@ class SentinelRules(Rules):
                 return restart
         # A replica can also be ahead by what is no acknowledged write, such as a PING.
         reached = [restart for restart in restarts if version.includes(restart.kept)]
-        return reached[-1] if reached and selection.is_primary_behind else None
+        return reached[-1] if reached and selection.yielder else None
 
     def on_forced(self, node: Node) -> None:
         """Record that an operator has chosen the data of the restarted primary."""
