@@ -133,7 +133,9 @@ class Truth:
 
     def _identify(self, copy: Copy) -> None:
         """Find the version of a replica, or of a node that has just started."""
-        if copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys before it is ready.
+        if copy.is_primary and self._world.sentinels and not (copy.content or copy.data.journal.offset):
+            found: Candidates = [ROOT]  # It has loaded nothing, although a later version may have no keys either.
+        elif copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys as it starts.
             found = self._versions.find_before_expiry(copy.content, or_eviction=copy.has_lacked_memory)
         else:
             found = self._versions.find(copy.content)
