@@ -15,6 +15,8 @@ from typing import Final, NamedTuple, Self
 LINEAGE_AUX: Final = b"pyredis-lineage"
 BRANCHES_MAX: Final = 32
 ID_PREFIX_LENGTH: Final = 12
+UNKNOWN_OFFSET: Final = 1
+"""Where a history begins if its server has loaded keys without an offset. No unrelated copy provably has those keys."""
 RECENT_S: Final = 60
 """Only an operator may undo the writes of a primary that has been up for longer. Nothing is lost when this ends."""
 
@@ -115,7 +117,8 @@ def read_lineage(info: Mapping[str, str], cause: Cause = Cause.FAILOVER) -> Line
     if (fork := int(info.get("second_repl_offset", -1)) - 1) > 0:
         return Lineage((Branch.of(info["master_replid2"], fork), Branch.of(replid, fork, cause)), offset)
     has_freed_backlog = info.get("repl_backlog_active") == "0"  # That changes the ID, but loses nothing.
-    return Lineage((Branch.of(replid, offset if has_freed_backlog else 0, Cause.START),), offset)
+    loaded = UNKNOWN_OFFSET if int(info.get("rdb_last_load_keys_loaded", 0)) else 0
+    return Lineage((Branch.of(replid, max(loaded, offset if has_freed_backlog else 0), Cause.START),), offset)
 
 
 def find_conflict(primary: Lineage, replica: Lineage, *, uptime_s: int, is_stray: bool = False) -> Conflict | None:
@@ -137,7 +140,7 @@ def find_conflict(primary: Lineage, replica: Lineage, *, uptime_s: int, is_stray
         return None
     # To replace the primary costs its writes since the restart. It must cost no others, and save more than it costs.
     # 1. A restarts empty, while B is down. 2. B returns a week later with a year of history. It must not replace A.
-    loaded = since[-1].offset
+    loaded = max(each.offset for each in since)
     is_worthwhile = primary.offset <= loaded or (primary.offset < claimed and uptime_s < RECENT_S)
     was_detached = is_related and has_cause(own, Cause.MANUAL)
     return Conflict.BEHIND if shared >= loaded and is_worthwhile and not was_detached else Conflict.DIVERGED

@@ -27,7 +27,17 @@ from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError, LoadingError
 from .identity import Identity
-from .lineage import BRANCHES_MAX, LINEAGE_AUX, Branch, Branches, Cause, Lineage, encode_branches, parse_branches
+from .lineage import (
+    BRANCHES_MAX,
+    LINEAGE_AUX,
+    UNKNOWN_OFFSET,
+    Branch,
+    Branches,
+    Cause,
+    Lineage,
+    encode_branches,
+    parse_branches,
+)
 from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
@@ -148,7 +158,8 @@ class Replication:
 
     @property
     def lineage(self) -> Lineage:
-        return Lineage(tuple(each for each in self.branches if each.offset <= self.offset), self.offset)
+        reached = max(self.offset, UNKNOWN_OFFSET)
+        return Lineage(tuple(each for each in self.branches if each.offset <= reached), self.offset)
 
     def _set_branches(self, branches: Branches) -> None:
         self.branches = () if self._config.cluster_enabled else branches[-BRANCHES_MAX:]
@@ -311,14 +322,15 @@ class Replication:
 
     def on_data_loaded(self) -> None:
         self._data_loaded = True
-        self.guard.on_data_loaded(self._origin.offset if self._origin else self.primary.estimate_offset())
+        self.guard.on_data_loaded(self._origin.offset if self._origin else 0)
         if self._journal.epoch.shard_id == _SENTINEL_SHARD_ID:
             self._journal.epoch.clear()
             if self.link is not None:
                 self.guard.mark_monitored()
         if self.link is None:
             if not self.branches:
-                self._set_branches((Branch.of(self.identity.replid, 0, Cause.START),))
+                loaded = UNKNOWN_OFFSET if any(map(len, self.context.keyspace.databases)) else 0
+                self._set_branches((Branch.of(self.identity.replid, loaded, Cause.START),))
             if self.guard.is_monitored:
                 self.primary.open_backlog()
             self._accept_partial_transaction()

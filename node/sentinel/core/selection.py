@@ -10,7 +10,7 @@ from typing import Final
 from pyredis_cluster.gossip.model.position import NO_DATA, Position
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
-from ...replication.lineage import Cause, Conflict, Lineage, find_conflict, has_cause
+from ...replication.lineage import RECENT_S, Cause, Conflict, Lineage, find_conflict, has_cause
 from .group import Group
 from .instances import DataServer
 
@@ -52,7 +52,7 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
     primary = group.primary
     if primary.is_fresh and not all(map(group.find_node, primary.report.ahead)):
         return None
-    positions = _collect_positions(group, _find_trunk(group, now_ms))
+    positions = _collect_positions(group, _find_trunk(group))
     intact = _find_intact(group, positions, now_ms)
     nodes = {
         Copy(
@@ -160,7 +160,7 @@ def _list_later(group: Group) -> list[DataServer]:
     ]
 
 
-def _find_trunk(group: Group, now_ms: int) -> Lineage:
+def _find_trunk(group: Group) -> Lineage:
     """Return the history to continue. Offsets can be compared only within one history."""
     primary, reporting = group.primary.report, _list_reporting(group)
     related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
@@ -176,7 +176,8 @@ def _find_trunk(group: Group, now_ms: int) -> Lineage:
         reached, own = report.lineage.split(other)
         announced = own[:-1] if report.is_primary else own
         has_failover = counts_failovers and reached > 0 and has_cause(announced, Cause.FAILOVER)
-        is_following = node.follows(group.primary) and report.link_down_ms >= 0 and _is_recent(group, node, now_ms)
+        is_outlasted = 0 <= rival.report.link_down_ms <= report.link_down_ms - RECENT_S * 1000
+        is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
         is_in_use = is_following and report.offset > report.lineage.find_shared_offset(other)
         length = reached if reached and has_cause(own[:1], Cause.MANUAL) else report.inherited_offset
         return has_failover, has_failover and node is group.primary, is_in_use, length

@@ -10,6 +10,7 @@ from pyredis_cluster.node.replication.lineage import (
     Lineage,
     find_conflict,
     parse_branches,
+    read_lineage,
 )
 
 
@@ -33,6 +34,7 @@ HISTORIES = {
     "two failovers from one history": ("a-0-s b-50-f 60", "a-0-s c-40-f 900", None),
     "old file from an abandoned failover": ("a-0-s b-50-f d-90-s 90", "a-0-s c-40-f 60", DIVERGED),
     "old file from a failover that a restart has undone": ("a-0-s b-40-f d-90-s 90", "a-0-s c-40-s 99", DIVERGED),
+    "keys of unknown origin": ("b-1-s c-0-s 0", "a-0-s 50", DIVERGED),
     "replaced primary": ("a-0-s c-50-s 50", "a-0-s b-40-f 45", DIVERGED),
     "detached replica": ("a-0-s c-50-s 60", "a-0-s b-50-m 900", DIVERGED),
     "restarted stray": ("a-0-s b-40-m c-50-s 50", "a-0-s 900", DIVERGED),
@@ -62,3 +64,9 @@ def test_demoted_stray_gives_up_only_its_own_writes(primary: str, conflict: Conf
 @pytest.mark.parametrize("text", [b"", b"a-0-x", b"a-0-s/\xff", b"a-0-s/" * BRANCHES_MAX + b"a-0-s"])
 def test_malformed_branches_count_as_none(text: bytes) -> None:
     assert parse_branches(text) == ()
+
+
+@pytest.mark.parametrize(("keys", "conflict"), [("0", BEHIND), ("1000", DIVERGED)])
+def test_redis_at_offset_zero_counts_as_emptied_only_if_it_has_loaded_nothing(keys: str, conflict: Conflict) -> None:
+    primary = read_lineage({"master_replid": "b", "master_repl_offset": "0", "rdb_last_load_keys_loaded": keys})
+    assert find_conflict(primary, lineage("a-0-s 50"), uptime_s=0) is conflict

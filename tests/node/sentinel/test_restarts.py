@@ -360,3 +360,23 @@ def test_diverged_replica_does_not_win_when_the_primary_restarts_again(world: Wo
     wait_for(world, lambda: is_writable(follower))
     world.scheduler.sleep(20)
     assert primary.call("GET", "later") == b"1" and stale.call("EXISTS", "tail")
+
+
+@simulated_group(sentinels=1, quorum=1)
+def test_history_in_use_outranks_a_longer_one_after_a_second_empty_restart(world: World) -> None:
+    primary, stale, follower = world.data_nodes
+    world.sentinels[0].call("SENTINEL", "SET", "mymaster", "down-after-milliseconds", 30_000)
+    primary.call("SET", "old", "x" * 10_000)
+    settle(world)
+    with world.partition([stale], [primary]):
+        for node in (primary, follower):
+            kill(node)
+        for node in (primary, follower):
+            start(world, node)
+        primary.call("SET", "later", 1)
+        world.scheduler.sleep(RECENT_S + 5)
+    wait_for(world, lambda: stale.data.replication.link.conflict is Conflict.DIVERGED)
+    kill(primary)
+    start(world, primary)
+    world.scheduler.sleep(20)
+    assert is_writable(follower) and stale.call("EXISTS", "old")
