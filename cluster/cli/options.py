@@ -17,6 +17,7 @@ from rich.text import Text
 
 from .._util.terminal import make_console
 from ..admin.connections import Access, TlsFiles
+from ..admin.losses import Risk
 from ..admin.plan import Address
 from ..errors import OperatorError
 from ..local.launcher import DEFAULT_DIRECTORY, LaunchedCluster, NodeCommand
@@ -131,6 +132,23 @@ def login_options(function: Callable[..., None]) -> Callable[..., None]:
 allow_data_loss_option = click.option(
     "--allow-data-loss", is_flag=True, help="Proceed even if acknowledged writes could be lost."
 )
+
+
+def allow_options(*risks: Risk) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Add the flag of each risk, and pass the risks whose flags are given to the command as `allowed`."""
+    by_name = {f"allows_{risk.name.lower()}": risk for risk in risks}
+
+    def decorate(function: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(function)
+        def command(*args: Any, **options: Any) -> None:
+            allowed = frozenset(risk for name, risk in by_name.items() if options.pop(name))
+            function(*args, allowed=allowed, **options)
+
+        for name, risk in reversed(by_name.items()):
+            click.option(risk.flag, name, is_flag=True, help=risk.help_text)(command)
+        return command
+
+    return decorate
 
 
 def directory_option(function: Callable[..., None]) -> Callable[..., None]:
