@@ -147,6 +147,15 @@ groups:
     annotations:
       summary: The majority survives no further failure
       remedy: Start or remove the dead voters. With only two nodes, add a third or a witness.
+  - alert: PyredisMajorityInOneZone
+    expr: max by (job, namespace) (redis_findings{kind="majority_in_one_zone"}) > 0
+    for: 10m
+    labels:
+      kind: majority_in_one_zone
+      severity: warning
+    annotations:
+      summary: The majority does not survive the loss of one zone or host
+      remedy: Add a node or a witness elsewhere, until each zone and host has fewer than half of the voters.
   - alert: PyredisDeadVoter
     expr: max by (job, namespace) (redis_findings{kind="dead_voter"}) > 0
     for: 10m

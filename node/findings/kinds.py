@@ -117,6 +117,10 @@ class Kind(Enum):
         "warning", "cluster", "The majority survives no further failure",
         "Start or remove the dead voters. With only two nodes, add a third or a witness.",
     )
+    MAJORITY_IN_ONE_ZONE = (
+        "warning", "cluster", "The majority does not survive the loss of one zone or host",
+        "Add a node or a witness elsewhere, until each zone and host has fewer than half of the voters.",
+    )
     DEAD_VOTER = (
         "warning", "cluster", "A dead node still counts as a voter",
         "Start the node. If it is gone for good, remove it with `apply` or `del-node`.",

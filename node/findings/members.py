@@ -59,6 +59,17 @@ def _examine_voters(voters: Sequence[MemberState]) -> Iterator[Finding]:
     else:
         kind = Kind.MAJORITY_MARGIN if margin else Kind.MAJORITY_AT_RISK
         yield Finding(kind, f"{tally}, so the majority survives {margin} more failure{'s' * (margin != 1)}")
+    if not dead:
+        yield from examine_voter_placement([voter.location for voter in voters])
+
+
+def examine_voter_placement(voters: Sequence[Domain]) -> Iterator[Finding]:
+    """Yield the first zone or host without which no majority remains, unless it holds the whole cluster."""
+    for domain, count in count_domains(voters).items():
+        if 1 < count < len(voters) <= 2 * count and domain != _NO_ZONE:
+            detail = f"{count} of {len(voters)} voters are {_describe(domain)}, so no failover is possible without it"
+            yield Finding(Kind.MAJORITY_IN_ONE_ZONE, detail)
+            return
 
 
 def count_domains(locations: Iterable[Domain]) -> Counter[Domain]:

@@ -63,17 +63,17 @@ def test_each_failure_lowers_the_margin_of_the_majority(world: World) -> None:
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("CONFIG SET availability-zone a", "primaries_in_one_zone"),
+        ("CONFIG SET availability-zone a", "primaries_in_one_zone majority_in_one_zone"),
         ("CONFIG SET min-replicas-to-write 2", "too_few_replicas"),
         ("CONFIG SET cluster-durability sync appendonly no", "sync_without_aof"),
         ("CATALOG RECORDBACKUP 1000000", "backup_overdue"),
     ],
 )
 @in_cluster
-def test_command_on_the_primaries_causes_one_finding(world: World, line: str, expected: str) -> None:
+def test_command_on_the_primaries_causes_findings(world: World, line: str, expected: str) -> None:
     for node in world.list_primaries():
         node.call(*line.split())
-    assert find_shared_kinds(world, world.data_nodes) == {expected}
+    assert find_shared_kinds(world, world.data_nodes) == {*expected.split()}
 
 
 @in_cluster

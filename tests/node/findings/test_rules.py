@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 from pyredis_cluster.node.findings.kinds import Kind
-from pyredis_cluster.node.findings.members import examine_placement
+from pyredis_cluster.node.findings.members import examine_placement, examine_voter_placement
 from pyredis_cluster.node.findings.reports import examine_backup, examine_node
 
 from tests.support.docs import ROOT
@@ -48,6 +48,14 @@ def test_primaries_are_reported_if_one_failure_takes_them_all_but_spares_a_repli
         is_exposed = any({*layout[::2]} <= lost and {*layout} - lost for lost in failures)
         kinds = [each.kind for each in examine_placement({"x": layout[:2], "y": layout[2:]})]
         assert kinds.count(Kind.PRIMARIES_IN_ONE_ZONE) == is_exposed, layout
+
+
+def test_voters_are_reported_if_one_failure_leaves_some_but_no_majority() -> None:
+    hosts = [("a", "1"), ("a", "2"), ("b", "3"), ("", "4"), ("", "5")]
+    failures = [{*hosts[:2]}, *({host} for host in hosts)]
+    for layout in (layout for size in (3, 4, 5) for layout in product(hosts, repeat=size)):
+        is_exposed = any(0 < 2 * sum(each not in lost for each in layout) <= len(layout) for lost in failures)
+        assert len([*examine_voter_placement(layout)]) == is_exposed, layout
 
 
 def test_every_kind_is_documented_and_has_a_remedy() -> None:
