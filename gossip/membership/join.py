@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import islice
 from math import inf
 from struct import Struct
-from typing import Any
+from typing import Any, NoReturn
 
 from ..detection.cluster_state import Health
 from ..model import slot_set
@@ -37,9 +37,9 @@ SYNC_PER_MEMBER_MS = 10
 """A sync takes O(members) time, so a large cluster has them less often."""
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""
-_INVITER_VIEW = Struct("!20s60pQ")
+_INVITER_VIEW = Struct("!20s60pQQ?")
 """The start of a MEET's padding: the ID of the member that the inviter expects to reach, the slots that have an
-owner in its cluster, and the digest of its unsharded databases or 0.
+owner in its cluster, the digest of its unsharded databases or 0, its cluster's ID or 0, and whether it has peers.
 """
 _VIEW_RANGES_MAX = 9
 """How many slot ranges are sure to fit. A cluster that serves all slots has one."""
@@ -135,7 +135,8 @@ class Membership:
         member_id = handshake.answered_by or next((n.id for n in self._view.nodes.values() if n.address == address), "")
         ranges = islice(slot_set.ranges(slot_set.ALL_SLOTS & ~self._slot_map.unassigned), _VIEW_RANGES_MAX)
         assigned = sum(slot_set.range_mask(first, last) for first, last in ranges)
-        return _INVITER_VIEW.pack(bytes.fromhex(member_id), slot_set.encode(assigned), self._unsharded_databases.digest)
+        cluster = self._unsharded_databases.digest, self._view.find_cluster_id(), len(self._view.nodes) > 1
+        return _INVITER_VIEW.pack(bytes.fromhex(member_id), slot_set.encode(assigned), *cluster)
 
     def on_meet(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         record = unpack_record(message.body[2])
@@ -155,35 +156,44 @@ class Membership:
         nonce, dialled, packed, padding = message.body
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
             raise Dropped("truncated")
-        if sender is None and not self._config.allow_data_loss:
-            self._admit_inviter(message, source)
+        if not self._config.allow_data_loss:
+            self._admit_inviter(message, source, is_known=sender is not None)
         known = sender is not None and sender.boot == message.boot
         challenge = 0 if known else self._replay_protection.challenge(message.sender, met_at=dialled).nonce
         self._outbox.send(source, Kind.MEET_PONG, (nonce, source[0], self._records.introduction(), challenge))
 
-    def _admit_inviter(self, message: Message, source: Address) -> None:
-        """Raise Dropped unless this node can join the cluster of an unknown inviter now."""
-        nonce, _, _, padding = message.body
-        expected_id, assigned, unsharded_digest = _INVITER_VIEW.unpack_from(padding.ljust(_INVITER_VIEW.size, b"\0"))
-        if expected_id.hex() == self._myself.id:
+    def _admit_inviter(self, message: Message, source: Address, *, is_known: bool) -> None:
+        """Raise Dropped unless this node and the inviter may be in one cluster now."""
+        padding = message.body[3].ljust(_INVITER_VIEW.size, b"\0")
+        expected_id, assigned, unsharded_digest, their_id, has_peers = _INVITER_VIEW.unpack_from(padding)
+        our_id = self._view.find_cluster_id()
+        # 1. A member is reset, and joins another cluster. 2. The first cluster still knows it, and invites it again.
+        if their_id and our_id and their_id != our_id:
+            self._reject(message, source, f"its cluster has the ID {their_id:016x}, and this one {our_id:016x}")
+        if is_known or expected_id.hex() == self._myself.id:
             return
         slots, earlier, now_ms = slot_set.decode(assigned), self._invitation, self._clock.now_ms
         if conflict := self._find_conflict(slots, unsharded_digest):
-            if nonce != self._rejected_nonce:
-                self._rejected_nonce = nonce
-                self._outbox.log(
-                    "warning",
-                    f"Rejected MEET from {message.sender} at {source[0]}: its cluster {conflict}, so one side would "
-                    "delete its keys. Use CLUSTER RESET on the node that is to join, or CONFIG SET "
-                    "cluster-allow-data-loss yes on this node.",
-                )
-            raise Dropped("unknown_sender")
+            self._reject(message, source, f"its cluster {conflict}, so one side would delete its keys")
+        # A group would bring its own mode, removals and voters, and another cluster may be inviting one of its nodes.
+        if their_id != our_id and (has_peers if our_id else len(self._view.nodes) > 1):
+            self._reject(message, source, "a node that has already met others cannot join an existing cluster")
         # 1. This node answers A. 2. Before it has A's slots, it answers B of another cluster. 3. Both add it, and learn
         # of each other. So B has to repeat its MEET, until this node knows either B or the conflict.
         if earlier and now_ms < earlier.deadline_ms and earlier.inviter_id != message.sender and earlier.slots & slots:
             raise Dropped("unknown_sender")
         if slots:
             self._invitation = _Invitation(message.sender, slots, now_ms + self._config.meet_timeout_ms)
+
+    def _reject(self, message: Message, source: Address, reason: str) -> NoReturn:
+        if (nonce := message.body[0]) != self._rejected_nonce:
+            self._rejected_nonce = nonce
+            self._outbox.log(
+                "warning",
+                f"Rejected MEET from {message.sender} at {source[0]}: {reason}. Use CLUSTER RESET on the node that is "
+                "to join, or CONFIG SET cluster-allow-data-loss yes on this node.",
+            )
+        raise Dropped("unknown_sender")
 
     def _find_conflict(self, theirs: int, unsharded_digest: int) -> str:
         """Return why this cluster cannot merge with one that has assigned the slots `theirs`, or ""."""
@@ -225,7 +235,7 @@ class Membership:
         for rumor in message.rumors:
             if rumor[0] == RumorKind.RECORD:
                 record = self._records.unpack(rumor[1])
-                if record.id == message.sender:
+                if record.id == message.sender and (sender or challenge.met_at or self._is_of_this_cluster(record)):
                     self._merger.merge(record)
         node = self._view.nodes.get(message.sender)
         if node is None:
@@ -236,6 +246,13 @@ class Membership:
         if sender is None:
             self._outbox.announce(node, origin=True)
             self._outbox.persist()
+
+    def _is_of_this_cluster(self, newcomer: NodeRecord) -> bool:
+        # 1. This node is reset, and joins another cluster. 2. The first cluster still knows it. 3. A new member of the
+        # first cluster introduces itself, and the two clusters merge.
+        cluster_id = self._view.find_cluster_id()
+        may_have_missed_id = not cluster_id and not self._health.confirmed and not self._myself.is_learner
+        return newcomer.catalog.origin == cluster_id or may_have_missed_id
 
     def _welcome(self, node_id: str, my_ip: str) -> None:
         """Complete a MEET with the given node, which reached this one at `my_ip`."""

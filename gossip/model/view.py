@@ -39,13 +39,19 @@ class ClusterView:
         """Return whether there are too many members for each to probe all the others at once."""
         return len(self.nodes) > SMALL_CLUSTER_MAX
 
-    def find_later_catalogs(self, own: CatalogStamp) -> list[ClusterNode]:
-        """Return the other members with a later catalog. Of two clusters' catalogs, that of more slots counts."""
-        holders = [node for node in self.nodes.values() if node.record.catalog.version]
+    def find_cluster_id(self) -> int:
+        """Return the origin of the cluster's catalog, or 0 if it has none. Of two, that of more slots counts."""
+        if len(self.nodes) == 1 and not self.myself.record.slots:
+            return 0  # This node drops its catalog when it joins a cluster.
         slots: dict[int, int] = {}
-        for node in holders:
-            slots[node.record.catalog.origin] = slots.get(node.record.catalog.origin, 0) | node.owned
-        origin = max(sorted(slots), key=lambda origin: slots[origin].bit_count(), default=0)
+        for node in self.nodes.values():
+            if node.record.catalog.version:
+                slots[node.record.catalog.origin] = slots.get(node.record.catalog.origin, 0) | node.owned
+        return max(sorted(slots), key=lambda origin: slots[origin].bit_count(), default=0)
+
+    def find_later_catalogs(self, own: CatalogStamp) -> list[ClusterNode]:
+        """Return the other members with a later version of the cluster's catalog."""
+        holders, origin = [node for node in self.nodes.values() if node.record.catalog.version], self.find_cluster_id()
         others = [node for node in holders if node is not self.myself and node.record.catalog.origin == origin]
         return [node for node in others if not own.includes(node.record.catalog.chosen)]
 
