@@ -77,6 +77,23 @@ def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
     core.membership.forget(node)
 
 
+def require_no_served_slots(core: ClusterCore, node_id: str, now_ms: float) -> None:
+    """Check that a member is not a working owner of slots. Unlike in Redis, one FORGET removes it everywhere.
+
+    Raises:
+        AnswerPending: Because the member may have just stopped, or given its last slots away.
+    """
+    core.advance(now_ms)
+    node = core.nodes.get(node_id)
+    if node is None or node in (core.myself, core.my_primary()) or core.config.allow_data_loss:
+        return
+    if node.owned and not (node.failed or node.suspected):
+        raise AnswerPending(
+            f"Node {node.id} is serving slots, and FORGET would remove it from the whole cluster. "
+            "Move its slots first, or use CONFIG SET cluster-allow-data-loss yes"
+        )
+
+
 def require_no_imported_keys(core: ClusterCore, node_id: str, now_ms: float) -> None:
     """Check that a primary without slots has no keys, which `redis-cli --cluster del-node` takes for granted.
 

@@ -10,6 +10,7 @@ from pyredis_cluster.node.findings.reports import find_replica_shortage
 
 from ..errors import OperatorError
 from .connections import AdminConnection
+from .losses import Loss, Risk
 from .topology import Member, parse_info
 from .waiting import READY_TIMEOUT_S, wait_for
 
@@ -53,12 +54,8 @@ def describe_replica_shortage(primary: Member) -> str | None:
     return str(shortage) if shortage else None
 
 
-def override_needed(reason: str) -> OperatorError:
-    """Return the error for an operation that could lose acknowledged writes in sync mode."""
-    return OperatorError(
-        f"{reason}, so acknowledged writes could be lost despite `cluster-durability sync`. Nothing was changed. "
-        "Use --allow-data-loss to proceed anyway."
-    )
+def unsafe_in_sync_mode(reason: str) -> Loss:
+    return Loss(Risk.DATA, f"{reason}, so acknowledged writes could be lost despite `cluster-durability sync`")
 
 
 @contextmanager

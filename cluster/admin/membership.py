@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace as with_changes
 from itertools import chain
 
@@ -15,7 +15,8 @@ from ..errors import NodeRefused, NodeUnreachable, OperatorError, PlanError
 from .acl import list_users
 from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
 from .connections import AdminConnection, in_parallel
-from .durability import SYNC_SETTINGS, allowing_data_loss, override_needed
+from .durability import SYNC_SETTINGS, allowing_data_loss, unsafe_in_sync_mode
+from .losses import Loss, Risk, require_allowed
 from .placement import Location, place_replica
 from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
@@ -166,7 +167,7 @@ def choose_primary(topology: Topology, location: Location) -> Member:
 
 
 def forget_node(
-    topology: Topology, node_id: str, *, allow_data_loss: bool = False, will_rejoin: bool = False
+    topology: Topology, node_id: str, *, allowed: Collection[Risk] = (), will_rejoin: bool = False
 ) -> Address | None:
     """Remove a node from the cluster and return its address.
 
@@ -176,40 +177,26 @@ def forget_node(
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
-            Also if its shard may still need it or its data files, unless `allow_data_loss` is set.
+            Also if it is promoted meanwhile, in which case it stays a member.
+        LossRefused: If its shard may still need it or its data files, or the majority needs its vote.
     """
-    member = topology.members.get(node_id)
-    unreachable_node = topology.unreachable.get(node_id)
-    view = member.myself if member is not None else unreachable_node.view if unreachable_node is not None else None
-    if view is None:
-        raise OperatorError(f"the cluster has no node {node_id}")
-    if node_id in topology.owners.values():
-        raise OperatorError(
-            f"{view.address or node_id} still owns slots. Move them first with `rebalance --weight {node_id[:8]}=0`"
-        )
+    view = _require_removable(topology, node_id, allowed)
+    if Risk.DATA not in allowed:
+        require_allowed(_keep_copy_on_disk(topology, view), allowed)
+    topology = topology.read_again()  # A snapshot can take minutes.
+    _require_removable(topology, node_id, allowed)
     others = [other for other in topology.members.values() if other.node_id != node_id]
-    remedy = "Nothing was changed. Run `fix`, then remove the node again."
-    if view.importing or any(node_id in other.myself.migrating.values() for other in others):
-        raise OperatorError(f"{view.address or node_id} is the target of an unfinished slot migration. {remedy}")
-    if member is not None and member.is_primary and member.key_count:
-        raise OperatorError(f"{member.address} owns no slots but still holds keys. {remedy}")
-    if not allow_data_loss:
-        _require_dispensable(topology, node_id, view.address)
-        _keep_copy_on_disk(topology, view)
     for orphan in topology.replicas_of(node_id):
         remaining = with_changes(topology, members={other.node_id: other for other in others})
         orphan.connection.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
     recipients = [other for other in others if node_id in other.views]
     if all(other.is_pyredis for other in recipients):  # Redis before 7.2 does not gossip a removal.
         recipients = sorted(recipients, key=lambda other: not other.state_ok)[:1]
-    with allowing_data_loss(recipients if allow_data_loss else ()):
+    with allowing_data_loss(recipients if Risk.DATA in allowed else ()):
         for other in recipients:
             other.connection.call("CLUSTER", "FORGET", node_id)
-    if member is not None:
-        with allowing_data_loss([member]):  # Its own safety check would use a stale view. Ours has passed.
-            member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT")
-        if will_rejoin:
-            member.connection.call("CLIENT", "KILL", "TYPE", "normal")
+    if member := topology.members.get(node_id):
+        _reset_removed(member, others, will_rejoin=will_rejoin)
 
     def describe_still_known(members: list[Member]) -> str | None:
         knowing = [other for other in members if node_id in other.views]
@@ -219,40 +206,72 @@ def forget_node(
     return view.address
 
 
-def _require_dispensable(topology: Topology, node_id: str, address: Address | None) -> None:
-    """Raise OperatorError if a replica may have the only copy of writes, or its shard needs it to accept any."""
-    member = topology.members.get(node_id)
-    view = member.myself if member is not None else topology.unreachable[node_id].view
-    if view.primary_id is None:
-        return
-    primary = topology.members.get(view.primary_id)
-    if not topology.is_sync:
-        is_serving = primary is not None and primary.state_ok
-        has_reported = member is not None and member.copy.position is not None
-        if not is_serving and not has_reported and view.primary_id in topology.key_holders:
-            raise OperatorError(
-                f"{address or node_id} may have the best copy of a shard that is down, and cannot report its position. "
-                "Nothing was changed. Restore the shard first, or use --allow-data-loss to proceed anyway."
-            )
-        if member is not None and (reason := describe_irreplaceable(topology, member)):
-            raise OperatorError(
-                f"{reason}. Nothing was changed. "
-                "Promote it with `failover --force`, or use --allow-data-loss to proceed anyway."
-            )
-        return
-    if primary is None or primary.sync_state != "leader":
-        raise override_needed(f"the shard of {address or node_id} has no leader")
-    remaining = len({*primary.sync_members[1:]} - {node_id})
-    if primary.myself.slot_count and node_id in primary.sync_members and remaining < primary.min_sync_replicas:
-        raise OperatorError(
-            f"without {address or node_id}, {primary.address} would reject writes: it needs "
-            f"{counted(primary.min_sync_replicas, 'replica')} in sync. Nothing was changed. "
-            "Add a replica first, lower `min-sync-replicas`, or use --allow-data-loss to proceed anyway."
+def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: bool) -> None:
+    # 1. The replica wins an election. 2. A member that has not heard of that accepts FORGET. 3. The slots are lost.
+    condition = ["NOSLOTS"] if member.is_pyredis else []
+    try:
+        with allowing_data_loss([member]):  # Its check for other copies would use a stale view. Ours has passed.
+            member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT", *condition)
+    except NodeRefused:
+        if not read_member(member.connection).myself.ranges:
+            raise
+        invite(Topology({each.node_id: each for each in others}), [member])
+        raise OperatorError(f"{member.address} has just taken over slots, so it stays a member") from None
+    if will_rejoin:
+        member.connection.call("CLIENT", "KILL", "TYPE", "normal")
+
+
+def _require_removable(topology: Topology, node_id: str, allowed: Collection[Risk]) -> NodeView:
+    if (view := topology.views.get(node_id)) is None:
+        raise OperatorError(f"the cluster has no node {node_id}")
+    name, member = view.address or node_id, topology.members.get(node_id)
+    if node_id in topology.owners.values():
+        raise OperatorError(f"{name} still owns slots. Move them first with `rebalance --weight {node_id[:8]}=0`")
+    remedy = "Nothing was changed. Run `fix`, then remove the node again."
+    if view.importing or any(node_id in other.myself.migrating.values() for other in topology.members.values()):
+        raise OperatorError(f"{name} is the target of an unfinished slot migration. {remedy}")
+    if member is not None and member.is_primary and member.key_count:
+        raise OperatorError(f"{member.address} owns no slots but still holds keys. {remedy}")
+    require_allowed([*_list_shard_losses(topology, view), *_list_majority_losses(topology, view)], allowed)
+    return view
+
+
+def _list_majority_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
+    voters = {node_id for node_id, view in topology.views.items() if "learner" not in view.flags}
+    running = {node_id for node_id, member in topology.members.items() if node_id in voters and member.is_pyredis}
+    if leaving.node_id in running and voters != running and 2 * len(running) == len(voters) + 1:
+        yield Loss(
+            Risk.MAJORITY,
+            f"without {leaving.address}, only {len(running) - 1} of {len(voters) - 1} voters would respond",
+            f"Start or remove {', '.join(sorted(map(topology.name_of, voters - running)))} first",
         )
 
 
-def _keep_copy_on_disk(topology: Topology, leaving: NodeView) -> None:
-    """Make sure that the keys on a replica's disk are on another one too, or raise OperatorError."""
+def _list_shard_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
+    """Yield a loss if a replica may have the only copy of writes, or its shard needs it to accept any."""
+    if leaving.primary_id is None:
+        return
+    node_id, name = leaving.node_id, leaving.address or leaving.node_id
+    member, primary = topology.members.get(node_id), topology.members.get(leaving.primary_id)
+    if not topology.is_sync:
+        is_serving = primary is not None and primary.state_ok
+        has_reported = member is not None and member.copy.position is not None
+        if not is_serving and not has_reported and leaving.primary_id in topology.key_holders:
+            doubt = f"{name} may have the best copy of a shard that is down, and cannot report its position"
+            yield Loss(Risk.DATA, doubt, "Restore the shard first")
+        elif member is not None and (reason := describe_irreplaceable(topology, member)):
+            yield Loss(Risk.DATA, reason, "Promote it with `failover --force`")
+    elif primary is None or primary.sync_state != "leader":
+        yield unsafe_in_sync_mode(f"the shard of {name} has no leader")
+    elif primary.myself.slot_count and node_id in primary.sync_members:
+        needed = counted(primary.min_sync_replicas, "replica")
+        if len({*primary.sync_members[1:]} - {node_id}) < primary.min_sync_replicas:
+            shortage = f"without {name}, {primary.address} would reject writes: it needs {needed} in sync"
+            yield Loss(Risk.DATA, shortage, "Add a replica first, lower `min-sync-replicas`")
+
+
+def _keep_copy_on_disk(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
+    """Make sure that the keys on a replica's disk are on another one too, or yield the loss."""
     member, primary = topology.members.get(leaving.node_id), topology.members.get(leaving.primary_id or "")
     if primary is None or not primary.key_count or (member is not None and not member.has_persistence):
         return
@@ -263,10 +282,8 @@ def _keep_copy_on_disk(topology: Topology, leaving: NodeView) -> None:
     if keepers and _take_snapshot(keepers[0]):
         return
     if keepers or member is not None:  # Otherwise nothing shows that the shard has ever had a data file.
-        raise OperatorError(
-            f"{leaving.address or leaving.node_id} may have its shard's only copy on disk. Nothing was changed. "
-            f"Run SAVE on {primary.address} first, or use --allow-data-loss to proceed anyway."
-        )
+        doubt = f"{leaving.address or leaving.node_id} may have its shard's only copy on disk"
+        yield Loss(Risk.DATA, doubt, f"Run SAVE on {primary.address} first")
 
 
 def _take_snapshot(member: Member) -> bool:
@@ -283,17 +300,17 @@ def _take_snapshot(member: Member) -> bool:
     )
 
 
-def fail_over(topology: Topology, node_id: str, mode: str | None, *, allow_data_loss: bool = False) -> Member:
+def fail_over(topology: Topology, node_id: str, mode: str | None, *, allowed: Collection[Risk] = ()) -> Member:
     """Promote a replica and return it.
 
     Args:
         topology: The cluster.
         node_id: The replica, or a primary, which selects the replica with the best copy.
         mode: None for a lossless failover, "FORCE" to skip the primary, or "TAKEOVER" to also skip the election.
-        allow_data_loss: Permit forcing a replica that lacks writes, and TAKEOVER in sync mode.
+        allowed: `Risk.DATA` permits forcing a replica that lacks writes, and TAKEOVER in sync mode.
     """
-    replica = choose_successor(topology, node_id, mode, allow_data_loss=allow_data_loss)
-    with allowing_data_loss([replica] if allow_data_loss else ()):
+    replica = choose_successor(topology, node_id, mode, allowed=allowed)
+    with allowing_data_loss([replica] if Risk.DATA in allowed else ()):
         return promote(replica, mode)
 
 

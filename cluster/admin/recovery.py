@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from pyredis_cluster.gossip.recovery.rule import choose
 
 from ..errors import OperatorError
-from .durability import override_needed
+from .durability import unsafe_in_sync_mode
+from .losses import Loss, Risk, require_allowed
 from .topology import Member, Topology
 
 
@@ -17,27 +18,27 @@ def find_best_copy(members: Sequence[Member]) -> Member | None:
     return next((member for member in members if winner is not None and member.node_id == winner.node_id), None)
 
 
-def choose_successor(topology: Topology, node_id: str, mode: str | None, *, allow_data_loss: bool = False) -> Member:
+def choose_successor(topology: Topology, node_id: str, mode: str | None, *, allowed: Collection[Risk] = ()) -> Member:
     """Return the replica that `fail_over` would promote, or raise OperatorError if it would refuse."""
     replica = topology.members.get(node_id)
     if replica is None or replica.is_primary:
         replica = _choose_replica(topology, node_id, is_forced=bool(mode))
-    if not mode or allow_data_loss or replica.allows_data_loss:
-        return replica
+    if mode and not replica.allows_data_loss:
+        require_allowed(_list_forced_losses(topology, replica, mode), allowed)
+    return replica
+
+
+def _list_forced_losses(topology: Topology, replica: Member, mode: str) -> Iterator[Loss]:
     if replica.is_sync:
         if mode == "TAKEOVER":
-            raise override_needed("a takeover bypasses the agreement on the in-sync set")
+            yield unsafe_in_sync_mode("a takeover bypasses the agreement on the in-sync set")
         if replica.sync_state != "in_sync":
-            raise override_needed(f"{replica.address} is not in its shard's in-sync set")
+            yield unsafe_in_sync_mode(f"{replica.address} is not in its shard's in-sync set")
     elif not replica.link_up:
         best = find_best_copy(topology.shard_of(replica.myself.primary_id or ""))
         if best is None or best.copy.position != replica.copy.position:
             rival = "a node that is still loading may have" if best is None else f"{best.address} has"
-            raise OperatorError(
-                f"{rival} later data than {replica.address}. Nothing was changed. "
-                "Use --allow-data-loss to proceed anyway."
-            )
-    return replica
+            yield Loss(Risk.DATA, f"{rival} later data than {replica.address}")
 
 
 def _choose_replica(topology: Topology, primary_id: str, *, is_forced: bool) -> Member:

@@ -180,6 +180,15 @@ class Member:
         return self.is_pyredis and not self.is_standalone
 
     @property
+    def cluster_id(self) -> str:
+        """The ID of its cluster, or "" if it knows none. A node without peers or slots belongs to no cluster."""
+        return self.info.get("cluster_id", "") if len(self.views) > 1 or self.myself.ranges else ""
+
+    def is_outside(self, cluster_id: str) -> bool:
+        """Return whether it is known to belong to another cluster. A node keeps its own ID when it moves to one."""
+        return bool(cluster_id) and self.cluster_id not in ("", cluster_id)
+
+    @property
     def has_persistence(self) -> bool:
         """Whether it writes data files or has one. Redis and Valkey do not report that."""
         return self.info.get("cluster_has_persistence") == "1"
@@ -313,6 +322,17 @@ class Topology(Closeable):
     members: dict[str, Member] = field(default_factory=dict)
     unreachable: dict[str, UnreachableNode] = field(default_factory=dict)
 
+    def read_again(self) -> Topology:
+        """Return the members' current state, over the same connections. Raise OperatorError if one does not answer."""
+        members = in_parallel(read_member, [each.connection for each in self.members.values()])
+        return Topology({each.node_id: each for each in members}, self.unreachable)
+
+    @property
+    def views(self) -> dict[str, NodeView]:
+        """Each node by ID, as it reports itself, or as another node reports it if it is unreachable."""
+        own = {node_id: each.myself for node_id, each in self.members.items()}
+        return own | {node_id: each.view for node_id, each in self.unreachable.items()}
+
     @property
     def primaries(self) -> list[Member]:
         """The reachable primaries, ordered by first slot. Those without slots come last. Witnesses are excluded."""
@@ -320,6 +340,10 @@ class Topology(Closeable):
             (member for member in self.members.values() if member.is_primary and not member.myself.is_witness),
             key=lambda member: (member.myself.ranges[:1] or ((1 << 20, 0),), str(member.address)),
         )
+
+    @property
+    def cluster_id(self) -> str:
+        return next(filter(None, (each.cluster_id for each in self.members.values())), "")
 
     @property
     def witnesses(self) -> list[Member]:
@@ -336,8 +360,7 @@ class Topology(Closeable):
     @property
     def is_standalone(self) -> bool:
         """Whether it is one server without cluster mode, which may be unreachable."""
-        views = [*(each.myself for each in self.members.values()), *(each.view for each in self.unreachable.values())]
-        return any("standalone" in view.flags for view in views)
+        return any("standalone" in view.flags for view in self.views.values())
 
     def replicas_of(self, primary_id: str) -> list[Member]:
         """Return the reachable replicas of a primary, ordered by address."""
@@ -445,10 +468,12 @@ class ClusterIdentity:
 
     Attributes:
         addresses: The nodes that `read_topology` found last, the reachable ones first. They outlive its seeds.
+        cluster_id: The ID that `read_topology` has found, or "".
     """
 
     def __init__(self, node_ids: Iterable[str] = ()) -> None:
         self._node_ids = set(node_ids)
+        self.cluster_id = ""
         self.addresses: list[Address] = []
 
     def extend_seeds(self, seeds: Iterable[Address]) -> list[Address]:
@@ -534,6 +559,7 @@ def read_topology(
     frontier = [first]
     while frontier := _read_unknown(topology, frontier, access):
         topology.members.update((member.node_id, member) for member in frontier)
+    identity.cluster_id = identity.cluster_id or topology.cluster_id
     identity.addresses = [member.address for member in topology.members.values()]
     identity.addresses += filter(None, (node.view.address for node in topology.unreachable.values()))
     return topology
@@ -547,7 +573,8 @@ def _first_member(
         connection = AdminConnection(seed, access)
         try:
             member = read_member(connection, allow_standalone=allow_standalone)
-            identity.verify(seed, () if member.is_standalone else member.views)
+            is_stranger = member.is_standalone or member.is_outside(identity.cluster_id)
+            identity.verify(seed, () if is_stranger else member.views)
             if len(member.views) == 1 < len(identity.addresses) and not member.myself.slot_count:
                 raise NodeUnreachable(f"{seed} has left the cluster")
             return member
@@ -573,7 +600,7 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         and "handshake" not in view.flags
     }
     found: list[Member] = []
-    for result in in_parallel(lambda view: _try_read(view, access), list(unknown.values())):
+    for result in in_parallel(lambda view: _try_read(view, access, topology.cluster_id), list(unknown.values())):
         if isinstance(result, Member):
             found.append(result)
         else:
@@ -581,7 +608,7 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
     return found
 
 
-def _try_read(view: NodeView, access: Access) -> Member | UnreachableNode:
+def _try_read(view: NodeView, access: Access, cluster_id: str) -> Member | UnreachableNode:
     if view.address is None:
         return UnreachableNode(view, "its address is unknown")
     connection = AdminConnection(view.address, access)
@@ -590,7 +617,7 @@ def _try_read(view: NodeView, access: Access) -> Member | UnreachableNode:
     except OperatorError as error:
         connection.close()
         return UnreachableNode(view, str(error))
-    if member.node_id == view.node_id:
+    if member.node_id == view.node_id and not member.is_outside(cluster_id):
         return member
     connection.close()
     return UnreachableNode(view, f"a different node is listening on {view.address}")

@@ -129,11 +129,6 @@ def login_options(function: Callable[..., None]) -> Callable[..., None]:
     return user(password(functools.reduce(lambda command, option: option(command), reversed(certificates), command)))
 
 
-allow_data_loss_option = click.option(
-    "--allow-data-loss", is_flag=True, help="Proceed even if acknowledged writes could be lost."
-)
-
-
 def allow_options(*risks: Risk) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Add the flag of each risk, and pass the risks whose flags are given to the command as `allowed`."""
     by_name = {f"allows_{risk.name.lower()}": risk for risk in risks}

@@ -108,8 +108,7 @@ def _describe_members(topology: Topology) -> dict[str, MemberState]:
             location=member.location if member else (),
         )
 
-    views = [each.myself for each in topology.members.values()] + [each.view for each in topology.unreachable.values()]
-    return {view.node_id: describe(view) for view in views}
+    return {node_id: describe(view) for node_id, view in topology.views.items()}
 
 
 def _rank_backup_report(info: Info) -> tuple[float, int]:

@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from functools import wraps
 
 import pytest
-from pyredis_cluster.admin.membership import forget_node
-from pyredis_cluster.admin.topology import read_topology
-from pyredis_cluster.errors import OperatorError
 
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
-from tests.simulator.nodes.script import wait_for
-from tests.simulator.nodes.world import World
-from tests.support.simulated import Test, simulated
+from tests.support.simulated import Test
 
 pytestmark = pytest.mark.exhaustive  # The default tier has no place for a test that does not pass.
 
@@ -42,15 +36,3 @@ def known(name: str, symptom: str) -> Callable[[Test], Test]:
         return pytest.mark.xfail(reason=reason, raises=ExpectedFailureError, strict=True)(run)
 
     return decorate
-
-
-@known("promoted-replica-is-removed", "its slots have no owner")
-@simulated(topology="cluster", shards=2, replicas=1)
-def test_del_node_spares_a_replica_that_has_just_been_promoted(world: World) -> None:
-    (_, replica), (other, _) = world.list_shards()
-    with read_topology([other.address], world.access) as topology, suppress(OperatorError):
-        replica.call("CLUSTER", "FAILOVER")
-        wait_for(world, lambda: not replica.data.state.is_replica)
-        forget_node(topology, replica.core.myself.id)
-    world.scheduler.sleep(3)
-    assert None not in other.core.slot_map.owners, "its slots have no owner"

@@ -10,6 +10,7 @@ import click
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.connections import Access, AdminConnection
+from ...admin.losses import Risk
 from ...admin.membership import (
     add_node,
     choose_primary,
@@ -26,7 +27,7 @@ from ...admin.topology import Member, Topology, read_member
 from ...errors import NodeRefused, OperatorError
 from ...local.locate import find_named_node
 from ...local.target import Target
-from ..options import Endpoint, Operator, allow_data_loss_option, endpoint_value, with_target
+from ..options import Endpoint, Operator, allow_options, endpoint_value, with_target
 
 
 @click.command("add-node")
@@ -143,9 +144,11 @@ def _prepare(
 @click.command("del-node")
 @click.argument("name", metavar="NODE")
 @click.option("--keep-process", is_flag=True, help="Leave a local node running after it is reset.")
-@allow_data_loss_option
+@allow_options(Risk.DATA, Risk.MAJORITY)
 @with_target
-def del_node_command(operator: Operator, target: Target, name: str, keep_process: bool, allow_data_loss: bool) -> None:
+def del_node_command(
+    operator: Operator, target: Target, name: str, keep_process: bool, allowed: frozenset[Risk]
+) -> None:
     """Remove a node that has no slots from the cluster.
 
     A local node is also stopped, and its data is deleted.
@@ -154,7 +157,7 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
     with target.lock(), target.read() as topology, interrupts.deferred():
         node_id = topology.find_id(name)
         launched = target.local.find_node(node_id) if target.local is not None else None
-        address = forget_node(topology, node_id, allow_data_loss=allow_data_loss)
+        address = forget_node(topology, node_id, allowed=allowed)
         operator.console.print(f"{address or node_id} was removed from the cluster")
         if launched is not None and not keep_process:
             target.require_local().remove_node(launched)
@@ -165,32 +168,30 @@ def del_node_command(operator: Operator, target: Target, name: str, keep_process
 @click.option("--force", "mode", flag_value="FORCE", help="Do not wait for the primary. Writes may be lost.")
 @click.option("--takeover", "mode", flag_value="TAKEOVER", help="Also skip the election, if there is no majority.")
 @click.option("--dry-run", is_flag=True, help="Show which replica would be promoted.")
-@allow_data_loss_option
+@allow_options(Risk.DATA)
 @with_target
 def failover(
-    operator: Operator, target: Target, name: str, mode: str | None, dry_run: bool, allow_data_loss: bool
+    operator: Operator, target: Target, name: str, mode: str | None, dry_run: bool, allowed: frozenset[Risk]
 ) -> None:
     """Promote a replica to primary.
 
     NODE is the replica to promote, or the primary to replace. Under Sentinel, it must be the primary.
     """
     if target.has_sentinels:
-        if mode or dry_run or allow_data_loss:
+        if mode or dry_run or allowed:
             raise click.UsageError("--force, --takeover, --dry-run and --allow-data-loss need cluster mode")
         _fail_over_group(operator, target, name)
         return
     with target.read() as topology:
         if dry_run:
-            replica = choose_successor(
-                topology, _find_failover_target(topology, name), mode, allow_data_loss=allow_data_loss
-            )
+            replica = choose_successor(topology, _find_failover_target(topology, name), mode, allowed=allowed)
             primary = replica.views.get(replica.myself.primary_id or "", replica.myself)
             operator.console.print(
                 f"{replica.address} would replace {primary.address} as the primary of {primary.slot_count} slots"
             )
             return
         with operator.console.status("failing over"):
-            promoted = fail_over(topology, _find_failover_target(topology, name), mode, allow_data_loss=allow_data_loss)
+            promoted = fail_over(topology, _find_failover_target(topology, name), mode, allowed=allowed)
         operator.console.print(
             f"{promoted.address} ({promoted.node_id[:8]}) is now the primary of {promoted.myself.slot_count} slots"
         )

@@ -13,7 +13,8 @@ from rich.progress import Progress as Bar
 
 from ..._util.invocation import format_command
 from ...admin.balance import SlotUsage, plan_balance
-from ...admin.durability import allowing_data_loss, describe_replica_shortage, override_needed
+from ...admin.durability import allowing_data_loss, describe_replica_shortage, unsafe_in_sync_mode
+from ...admin.losses import Loss, Risk, require_allowed
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
@@ -33,7 +34,7 @@ from ...errors import ClusterUnready, OperatorError, PlanError
 from ...local.target import Target
 from ...resharding.fix import fix_slots
 from ...resharding.reshard import Goal, Progress, Resharder, plan_goals
-from ..options import FiniteRange, Operator, allow_data_loss_option, confirm, with_named_target
+from ..options import FiniteRange, Operator, allow_options, confirm, with_named_target
 from ..prompts import ask_for_reshard, require_without_terminal
 from ..reshard_state import ReshardRequest, delete_request, load_request, request_path, save_request
 
@@ -79,7 +80,7 @@ max_rate_option = click.option(
 @click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--start-over", "--afresh", is_flag=True, help="Discard an unfinished reshard to this target.")
-@click.option("--allow-eviction", is_flag=True, help="Proceed even if the keys may not fit on the target.")
+@allow_options(Risk.EVICTION)
 @max_rate_option
 @with_named_target
 def reshard(
@@ -91,7 +92,7 @@ def reshard(
     dry_run: bool,
     yes: bool,
     start_over: bool,
-    allow_eviction: bool,
+    allowed: frozenset[Risk],
     max_rate: int | None,
 ) -> None:
     """Move slots between primaries without downtime.
@@ -122,13 +123,15 @@ def reshard(
         _show_goals(operator, topology, request.goals)
         if unfinished is None:
             _require_writable_targets(topology, moves)
-            if _show_memory(operator, topology, moves) and not (dry_run or allow_eviction):
-                raise PlanError("the keys do not fit. Raise the limit, move fewer slots, or use --allow-eviction.")
+            if _show_memory(operator, topology, moves) and not dry_run:
+                require_allowed(
+                    [Loss(Risk.EVICTION, "the keys do not fit", "Raise the limit, move fewer slots")], allowed
+                )
     if dry_run:
         return
     confirm(f"Move {slot_count} slots?", yes or unfinished is not None)
     _try_save_request(operator, path, request)
-    run_goals(operator, target, request.goals, max_rate, allows_eviction=allow_eviction)
+    run_goals(operator, target, request.goals, max_rate, allows_eviction=Risk.EVICTION in allowed)
     delete_request(path)
 
 
@@ -375,7 +378,7 @@ def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -
     is_flag=True,
     help="Reassign the slots of unreachable primaries. Their keys are lost.",
 )
-@allow_data_loss_option
+@allow_options(Risk.DATA)
 @with_named_target
 def fix(
     operator: Operator,
@@ -383,7 +386,7 @@ def fix(
     yes: bool,
     replace: bool,
     with_unreachable_primaries: bool,
-    allow_data_loss: bool,
+    allowed: frozenset[Risk],
 ) -> None:
     """Repair uncovered slots, open slots, conflicting owners and stray keys.
 
@@ -407,15 +410,14 @@ def fix(
         for problem, slots in by_problem.items():
             operator.console.print(f"  {len(slots):>6} slots, each {problem}: {format_slots(slots)}")
         given_up = [repair.slot for repair in repairs if repair.assign or repair.slot in stalled]
-        if not allow_data_loss and (replica := find_stranded_replica(topology, given_up)):
-            raise OperatorError(
-                f"the replica {replica.address} still has keys of these slots. Nothing was changed. "
-                "Promote it with `failover --force`, or use --allow-data-loss to discard them."
-            )
-        if topology.is_sync and not allow_data_loss and not all(repair.only_closes for repair in repairs):
-            raise override_needed("these repairs assign slots without a vote or move keys with MIGRATE")
+        if Risk.DATA not in allowed and (replica := find_stranded_replica(topology, given_up)):
+            stranded = f"the replica {replica.address} still has keys of these slots"
+            require_allowed([Loss(Risk.DATA, stranded, "Promote it with `failover --force`")], allowed)
+        if topology.is_sync and not all(repair.only_closes for repair in repairs):
+            reason = "these repairs assign slots without a vote or move keys with MIGRATE"
+            require_allowed([unsafe_in_sync_mode(reason)], allowed)
         confirm(f"Repair {len(repairs)} slots?", yes)
-        overridden = topology.primaries if allow_data_loss else ()
+        overridden = topology.primaries if Risk.DATA in allowed else ()
         with allowing_data_loss(overridden), _bar(operator, len(repairs), "fixing") as (bar, task):
             outcome = fix_slots(topology, repairs, replace, lambda _: bar.advance(task))
     operator.console.print(f"{outcome.slots_fixed} slots repaired, {outcome.keys_moved} keys moved")

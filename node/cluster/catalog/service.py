@@ -229,10 +229,15 @@ class CatalogService:
 
     # Reports
 
-    def backup_fields(self) -> dict[str, int]:
+    def info_fields(self) -> dict[str, int | str]:
         """Return the fields for INFO cluster. The age is missing until a backup has been recorded."""
-        context = self._context
-        fields = {"cluster_backup_max_age_seconds": context.config.cluster_backup_max_age}
+        context, origin = self._context, self.catalog.stamp.origin
+        fields: dict[str, int | str] = {
+            "cluster_id": f"{origin:016x}" if origin else "",
+            "cluster_unset_maxmemory": self._settings.own_text("maxmemory"),
+            "cluster_unset_maxmemory_policy": self._settings.own_text("maxmemory-policy"),
+            "cluster_backup_max_age_seconds": context.config.cluster_backup_max_age,
+        }
         if entry := self.catalog.entries.get((BACKUP,)):
             fields["cluster_last_backup_age_seconds"] = max(0, context.clock.real_unix_ms // 1000 - int(entry.value))
         return fields

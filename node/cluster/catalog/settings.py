@@ -89,7 +89,11 @@ class SharedSettings:
         if value is not None:
             config.set(config.parse_shared({name: value}), loading=is_loading)
         elif name in self._own_values.keys() & config.table and Flags.SENSITIVE not in config.table[name].flags:
-            config.set({name: config.table[name].text(self._own_values[name])}, loading=is_loading)
+            config.set({name: self.own_text(name)}, loading=is_loading)
+
+    def own_text(self, name: str) -> str:
+        """Return the value that a setting has on this node once the catalog drops it."""
+        return self._config.table[name].text(self._own_values[name])
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
         for (name,), entry in catalog.select(SETTING).items():

@@ -94,8 +94,8 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER FORGET node-id -> OK
 
-    Removes a node from the cluster, until CLUSTER MEET adds it again. A running primary without slots is not removed
-    while it has keys, except inside MULTI.
+    Removes a node from the cluster, until CLUSTER MEET adds it again. A running primary is not removed while it has
+    slots, or outside MULTI, while it has keys.
 
     Complexity: O(1)
     """
@@ -105,6 +105,7 @@ def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
     def attempt() -> None:
         nonlocal is_checked
+        admin.require_no_served_slots(cluster.core, node_id, cluster.driver.now_ms())
         if not is_checked:
             admin.require_no_imported_keys(cluster.core, node_id, cluster.driver.now_ms())
             is_checked = True
@@ -153,12 +154,16 @@ def failover(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 @node_command("cluster|reset", arity=-2, flags="admin stale noscript", since="3.0.0", group=GROUP)
 def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER RESET [HARD | SOFT] -> OK
+    """CLUSTER RESET [HARD | SOFT] [NOSLOTS] -> OK
 
-    Resets a node.
+    Resets a node. With NOSLOTS, a node that has slots refuses.
     Complexity: O(N) where N is the number of known nodes. The command may execute a FLUSHALL as a side effect.
     """
     cluster = server.cluster
+    if args[-1].lower() == b"noslots":
+        if cluster.core.myself.owned:
+            raise CommandError("This node has slots")
+        args = args[:-1]
     mode = args[2].lower() if len(args) == 3 else b"soft"
     if len(args) > 3:
         raise subcommand_error(args)

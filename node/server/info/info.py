@@ -138,7 +138,7 @@ def _cluster(server: DataNode) -> Fields:
         core = server.cluster.core
         fields |= server.cluster.durability.info_fields()
         fields |= health_fields(core, is_listening=server.bus.listening) | peer_fields(core)
-        fields |= server.catalog.backup_fields()
+        fields |= server.catalog.info_fields()
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
         fields["cluster_has_persistence"] = int(server.append_only.is_node_persistent)
         fields["cluster_import_in_progress"] = int(server.context.expiry_rule.is_importing)

@@ -164,7 +164,7 @@ def test_interrupted_scale_resumes_in_both_directions(monkeypatch: pytest.Monkey
         run("scale", "--shards", 2)
     assert shard_sizes() == [(2, 8192)] * 2
 
-    run("config", "set", "maxmemory", 1)
+    run("config", "set", "maxmemory", 1, "--allow-eviction")
     assert "over its maxmemory" in run("scale", "--shards", 1, "--yes", exit_code=1)
     run("config", "set", "maxmemory", 0)
     interrupt_scale("local.launcher.LaunchedCluster.remove_node", "--shards", 1)

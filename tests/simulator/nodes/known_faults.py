@@ -35,14 +35,7 @@ class KnownFault(NamedTuple):
         return bool(is_similar and re.search(self.history, episode, re.DOTALL))
 
 
-KNOWN_FAULTS = {
-    "promoted-replica-is-removed": KnownFault(
-        "`del-node` removes a replica that has been promoted since the tool looked, which leaves its slots unserved.",
-        lambda settings: settings.is_cluster,
-        r"unavailable: ",
-        r"leave (\w+)\n(?=.* removed node ).* \1  Failover election won",
-    ),
-}
+KNOWN_FAULTS: dict[str, KnownFault] = {}
 
 
 def recognize(settings: Settings, result: Result) -> str | None:

@@ -1,0 +1,116 @@
+"""One slip by an operator costs no cluster. tests/cluster/apply has the slips with `apply`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.admin.losses import LossRefused, Risk
+from pyredis_cluster.admin.membership import forget_node
+from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.errors import NodeRefused, OperatorError
+
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+pytestmark = pytest.mark.exhaustive
+
+in_two_shards = simulated(topology="cluster", shards=2, replicas=1)
+
+
+def start_empty_node(world: World) -> Node:
+    (node := world.create_data_node()).start()
+    wait_for(world, lambda: node.is_ready)
+    return node
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("keys", [0, 1])
+@pytest.mark.parametrize("noticed_by", ["tool", "member", "replica"])
+@in_two_shards
+def test_del_node_spares_a_replica_that_has_just_been_promoted(
+    world: World, noticed_by: str, keys: int, is_sync: bool
+) -> None:
+    (primary, replica), (other, _) = world.list_shards()
+    call = AdminConnection.call
+
+    def promote() -> None:
+        replica.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: other.core.nodes[replica.core.myself.id].owned)
+
+    def call_late(connection: AdminConnection, *args: object, **options: object) -> object:
+        if args[:2] == ("CLUSTER", "FORGET"):
+            promote()
+            other.core.config.allow_data_loss = noticed_by == "replica"  # As if the claim were still on its way.
+        return call(connection, *args, **options)
+
+    if keys:
+        primary.call("SET", "b", "kept")
+    with read_topology([other.address], world.access) as topology, pytest.MonkeyPatch.context() as patch:
+        if noticed_by == "tool":
+            promote()
+        else:
+            patch.setattr(AdminConnection, "call", call_late)
+        with pytest.raises(OperatorError, match="slots"):
+            forget_node(topology, replica.core.myself.id)
+    settle(world)
+    assert all(node.core.health.ok and len(node.core.nodes) == 4 for node in world.nodes)
+    assert primary.call("DBSIZE") == replica.call("DBSIZE") == keys
+
+
+@simulated(topology="cluster", shards=1, replicas=2)
+def test_del_node_keeps_the_majority(world: World) -> None:
+    primary, running, stopped = world.nodes
+    stopped.machine.cut_power()
+    with read_topology([primary.address], world.access) as topology:
+        with pytest.raises(LossRefused, match=r"1 of 2 voters.*--allow-majority-loss"):
+            forget_node(topology, running.core.myself.id, allowed={Risk.DATA})
+        assert len(primary.core.nodes) == 3
+        forget_node(topology, running.core.myself.id, allowed={Risk.MAJORITY})
+
+
+@in_two_shards
+def test_empty_node_that_forgets_all_peers_leaves_the_slots_served(world: World) -> None:
+    primaries, empty = world.list_primaries(), start_empty_node(world)
+    primaries[0].call("CLUSTER", "MEET", *empty.client_endpoint)
+    wait_for(world, lambda: empty.core.health.ok and len(empty.core.nodes) == 5)
+    for node in world.data_nodes:
+        with suppress(NodeRefused):
+            empty.call("CLUSTER", "FORGET", node.core.myself.id)
+    world.scheduler.sleep(2)
+    assert all(node.core.health.ok for node in primaries)
+
+
+@pytest.mark.parametrize("is_invited", [False, True])
+@in_two_shards
+def test_nodes_that_have_met_each_other_cannot_bring_their_mode_into_a_cluster(world: World, is_invited: bool) -> None:
+    member, first, second = world.nodes[0], start_empty_node(world), start_empty_node(world)
+    member.call("CATALOG", "CREATE")
+    first.call("CLUSTER", "MEET", *second.client_endpoint)
+    world.scheduler.sleep(1)
+    first.call("CONFIG", "SET", "cluster-durability", "sync")
+    inviter, invited = (member, first) if is_invited else (first, member)
+    inviter.call("CLUSTER", "MEET", *invited.client_endpoint)
+    world.scheduler.sleep(2)
+    assert not member.core.durability.is_sync
+    assert len(member.core.nodes) == 4
+
+
+@pytest.mark.parametrize("is_invited", [False, True])
+@in_two_shards
+def test_member_that_has_moved_to_another_cluster_does_not_connect_the_two(world: World, is_invited: bool) -> None:
+    member, moved, other = world.nodes[0], world.nodes[3], start_empty_node(world)
+    other.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    for node in (member, other):
+        node.call("CATALOG", "CREATE")
+    moved.call("CLUSTER", "RESET")  # It keeps its ID, and the first cluster has not forgotten it.
+    other.call("CLUSTER", "MEET", *moved.client_endpoint)
+    world.scheduler.sleep(2)
+    inviter, invited = (member, moved) if is_invited else (moved, member)
+    inviter.call("CLUSTER", "MEET", *invited.client_endpoint)
+    world.scheduler.sleep(2)
+    assert (len(member.core.nodes), len(other.core.nodes)) == (4, 2)
+    with read_topology([member.address], world.access) as topology:
+        assert (len(topology.members), [*topology.unreachable]) == (3, [moved.core.myself.id])
