@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from itertools import chain
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
@@ -16,10 +16,13 @@ from .topology import Member
 NODE_LOGIN = ("masteruser", "masterauth")
 LOGIN_ENTRIES = (USERS, "requirepass", *NODE_LOGIN)
 """The entries that decide who can log in."""
-RECEIPT = "cluster-apply-receipt"
-"""The entry in which `apply` records the latest file."""
+NAME = "cluster-name"
+SPEC = "cluster-spec"
+"""The entry with the desired state, apart from the users and settings."""
 REBALANCING = "cluster-rebalancing"
 """The entry by which `apply` tells an unfinished change of the number of shards from a deliberate imbalance."""
+APPLY_ENTRIES = (NAME, SPEC, REBALANCING, "cluster-apply-receipt")
+"""The entries that belong to `apply`, and to one cluster. Only 0.3.0 wrote the last."""
 CHANGE_TIMEOUT_MS = 155_000.0
 """Longer than the node's own limit, whose error says more."""
 
@@ -56,15 +59,26 @@ def set_entries(members: Iterable[Member], values: Mapping[str, str]) -> int:
     return change_catalog(members, "SET", chain.from_iterable(values.items()))
 
 
+def preview_entries(members: Iterable[Member], values: Mapping[str, str]) -> dict[str, str | None]:
+    """Return what `set_entries` would write, as `read_catalog` would show it. None stands for a deletion."""
+    words = _send(members, "SET", [*chain.from_iterable(values.items()), "DRYRUN"])
+    pairs = zip(words[::2], words[1::2], strict=True)
+    return {os.fsdecode(name): None if value is None else os.fsdecode(value) for name, value in pairs}
+
+
 def change_catalog(members: Iterable[Member], subcommand: str, words: Iterable[str]) -> int:
     """Send a change to the member that reaches the most others. Return the new version, or raise OperatorError."""
+    try:
+        return int(_send(members, subcommand, words, CHANGE_TIMEOUT_MS))
+    except NodeUnreachable as error:
+        raise NodeUnreachable(f"{error}. The change may still take effect.") from None
+
+
+def _send(members: Iterable[Member], subcommand: str, words: Iterable[str], timeout_ms: float | None = None) -> Any:
     member = min(members, key=lambda each: sum(view.failed or "pfail" in view.flags for view in each.views.values()))
     if not member.has_catalog:
         raise OperatorError(f"{member.address} has no catalog. Use `call --all` to change users or settings.")
     try:
-        args = map(os.fsencode, words)
-        return int(member.connection.call("CATALOG", subcommand, *args, timeout_ms=CHANGE_TIMEOUT_MS))
+        return member.connection.call("CATALOG", subcommand, *map(os.fsencode, words), timeout_ms=timeout_ms)
     except NodeRefused as error:
         raise NodeRefused(member.address, "the change", error.message.partition(", with args")[0]) from None
-    except NodeUnreachable as error:
-        raise NodeUnreachable(f"{error}. The change may still take effect.") from None

@@ -18,7 +18,7 @@ class Risk(Enum):
 
     DATA = "--allow-data-loss", "Proceed even if acknowledged writes could be lost."
     EVICTION = "--allow-eviction", "Proceed even if the keys would not fit into memory."
-    MAJORITY = "--allow-majority-loss", "Proceed even if the running nodes would no longer be a majority."
+    MAJORITY = "--allow-majority-loss", "Proceed even if the cluster would give up the majority of its members."
     BACKUP = "--allow-backup-loss", "Proceed even if the last good backup would be deleted."
 
     def __init__(self, flag: str, help_text: str) -> None:

@@ -184,6 +184,10 @@ class Member:
         """The ID of its cluster, or "" if it knows none. A node without peers or slots belongs to no cluster."""
         return self.info.get("cluster_id", "") if len(self.views) > 1 or self.myself.ranges else ""
 
+    @property
+    def cluster_name(self) -> str:
+        return self.info.get("cluster_name", "")
+
     def is_outside(self, cluster_id: str) -> bool:
         """Return whether it is known to belong to another cluster. A node keeps its own ID when it moves to one."""
         return bool(cluster_id) and self.cluster_id not in ("", cluster_id)

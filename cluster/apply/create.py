@@ -67,7 +67,7 @@ def create_cluster(
             return CreateResult(None, wait_until_members(connections, describe_unready))
         if replicas:
             _require_node_login(data_nodes[0])  # Its catalog may configure the others.
-        runner = Runner(spec, access, report)
+        runner = Runner(spec, access, report, may_create=True)
         runner.preview(AGREEMENT_TIMEOUT_S)
         runner.converge()
         members = in_parallel(read_member, connections)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import sys
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
@@ -15,43 +16,50 @@ from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.membership import describe_occupied
 from ..admin.plan import Address
 from ..admin.recovery import describe_outages
-from ..admin.topology import Member, NodeView, Topology, UnreachableNode, read_member
+from ..admin.topology import Member, NodeView, Topology, UnreachableNode, on_each, read_member
 from ..admin.waiting import describe_disagreement, describe_unsynced
 from ..errors import NodeRefused, OperatorError
 from .spec import ClusterSpec
 from .state import ClusterState, Node
 
-_NAME_PREFIX = "pyredis-apply-"
+_CLIENT_NAME = "pyredis-apply"
 
 
 class Observation(Closeable):
     """One reading of a cluster, with the connections over which a step acts on it.
 
     Args:
-        spec: Gives the listed nodes, and the name of the connections.
+        spec: Gives the listed nodes, and the name of the cluster.
         logins: What to try on each node, in order. A new node does not have the cluster's password yet.
-        seeds: Where members have been seen before, in case that none is listed.
+        seeds: Where else members may be, in case that none is listed.
 
     Attributes:
         nodes: All that have answered, by ID.
         topology: The members. Those that are cut off from the majority count as unreachable.
+        reference: The node whose list of members counts, or None if no node has answered.
+        strangers: Describes each listed node that belongs to another cluster than `reference`. They count as silent.
     """
 
     def __init__(self, spec: ClusterSpec, logins: Sequence[Access], seeds: Sequence[Address] = ()) -> None:
         self.user = logins[0].username
         self._listed = spec.nodes
-        self._name = _NAME_PREFIX + spec.revision.digest if spec.revision else ""
+        self._name = spec.name
         self._logins = logins
         self._answers: dict[Address, Member] = {}
         self._errors: dict[Address, str] = {}
         self.nodes: dict[str, Member] = {}
         self.topology = Topology()
+        self.reference: Member | None = None
+        self.strangers: list[str] = []
         self._read(spec.nodes)
-        if not any(map(describe_occupied, self.nodes.values())):
+        if not any(describe_occupied(node) and self._has_name(node) for node in self.nodes.values()):
             self._read(seeds)
         if self.nodes:
-            self._read(_list_addresses(self._choose_reference().views, self.nodes))
-            self._find_members(self._choose_reference().views)
+            cluster_id = (first := self._choose_reference()).cluster_id
+            self._read(_list_addresses(first.views, self.nodes))
+            self._ignore_other_clusters(cluster_id)
+            self.reference = self._choose_reference()
+            self._find_members(self.reference.views)
             self._ignore_former_primaries()
 
     def close(self) -> None:
@@ -63,19 +71,32 @@ class Observation(Closeable):
         """Whether the cluster does not have `user` yet, and has let this run in without a login."""
         return all(each.connection.access.username != self.user for each in self.topology.members.values())
 
-    def fence_other_files(self) -> None:
-        """Close the connections of the runs that have another file, so that they must read the cluster again."""
-        # 1. A run decides to remove X, or to set a password, and freezes. 2. A newer file makes X the only replica, or
-        # revokes that password. 3. The first run resumes.
-        for node in self.nodes.values():
+    def fence_other_runs(self) -> None:
+        """Close the connections of all other runs, so that they must read the desired state again."""
+
+        # 1. A run decides to remove X, and freezes. 2. A new file makes X the only replica. 3. The first run resumes.
+        def fence(node: Member) -> None:
             clients = node.connection.call("CLIENT", "LIST", "TYPE", "normal").decode(errors="replace")
-            runs = re.findall(rf"^id=(\d+) .*? name=({_NAME_PREFIX}\S+)", clients, re.MULTILINE)
-            for client_id in (client_id for client_id, name in runs if name != self._name):
-                node.connection.call("CLIENT", "KILL", "ID", client_id)
+            for client_id in re.findall(rf"^id=(\d+) .*? name={_CLIENT_NAME} ", clients, re.MULTILINE):
+                node.connection.call("CLIENT", "KILL", "ID", client_id, "SKIPME", "yes")
+
+        on_each(fence, [*self.topology.members.values()])
+
+    def _has_name(self, node: Member) -> bool:
+        return self._name in ("", node.cluster_name)
+
+    def _ignore_other_clusters(self, cluster_id: str) -> None:
+        for node in [each for each in self.nodes.values() if each.is_outside(cluster_id)]:
+            del self.nodes[node.node_id]
+            label = f"{node.cluster_name or 'unnamed'}, ID {node.cluster_id}"
+            self._errors[node.address] = f"{node.address} belongs to another cluster ({label})"
+            if node.address in self._listed:
+                self.strangers.append(self._errors[node.address])
 
     def _read(self, addresses: Iterable[Address]) -> None:
         new = [each for each in dict.fromkeys(addresses) if each not in self._answers and each not in self._errors]
-        for address, result in zip(new, in_parallel(partial(_log_in, self._logins, self._name), new), strict=True):
+        log_in = partial(_log_in, self._logins, self._name and _CLIENT_NAME)
+        for address, result in zip(new, in_parallel(log_in, new), strict=True):
             if isinstance(result, Member):
                 self._answers[address] = result
                 self.nodes.setdefault(result.node_id, result)
@@ -84,11 +105,13 @@ class Observation(Closeable):
 
     def _choose_reference(self) -> Member:
         """Return the node whose list of members counts. One that was cut off or removed has an outdated list."""
+        sizes = Counter(node.cluster_id for node in self.nodes.values() if node.cluster_id)
 
-        def rank(node: Member) -> tuple[bool, ...]:
+        def rank(node: Member) -> tuple[int, ...]:
             has_slots = any(view.ranges for view in node.views.values())
             has_peers = len(node.views) > 1
-            return has_slots, has_peers, node.has_quorum, bool(node.myself.ranges), not node.myself.is_witness
+            cluster = self._has_name(node), has_slots, has_peers, sizes[node.cluster_id]
+            return *cluster, node.has_quorum, bool(node.myself.ranges), not node.myself.is_witness
 
         return max(self.nodes.values(), key=rank)
 
@@ -131,7 +154,7 @@ class Observation(Closeable):
             read_catalog(members),
             self.topology.is_sync,
             max((each.min_sync_replicas for each in members if each.is_sync), default=0),
-            max((min(int(each.info["used_memory"]), _maxmemory(each)) for each in self.topology.primaries), default=0),
+            max((each.version for each in statuses.values()), default=0),
         )
 
     def _describe_member(self, member: Member, statuses: Mapping[str, CatalogStatus]) -> Node:

@@ -8,20 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.config.table import SECRET_LINES
 
 from ..admin.catalog import REBALANCING
-from ..admin.durability import SYNC_SETTINGS
 from ..admin.placement import arrange_shards, choose_promotion, count_neighbors
 from ..admin.plan import allocate_slots, rebalance_plan
 from ..errors import ClusterUnready, PlanError
 from .spec import ClusterSpec
-from .state import ClusterState, Node, Receipt, fingerprint
+from .state import ClusterState, Node
 from .steps import (
-    ApplyFile,
     AssignSlots,
-    FileRejected,
     Join,
     MoveSlots,
     Promote,
@@ -31,9 +26,6 @@ from .steps import (
     SetEntries,
     Step,
 )
-
-_KEPT = (*SECRET_LINES, *SYNC_SETTINGS, "save")
-"""The settings that stay when a file no longer has them, because they protect the data."""
 
 Layout = dict[Node, list[Node]]
 """The nodes that each shard should have, by its current primary."""
@@ -62,9 +54,9 @@ def plan_steps(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
 
 def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     """Only the first step is taken, so each line may assume that those above it have nothing left to do."""
-    _require_authority(spec, state)
+    require_authority(spec, state)
     unassigned = _find_unassigned(spec, state)
-    yield from _configure(spec, state)
+    yield from _set_defaults(spec, state)
     if not state.owners:  # A new cluster has its users and its mode before it can accept a write.
         founder = next(node for node in state.nodes if node.is_member and not (node.is_witness or node.primary_id))
         _wait_for([founder.problem])
@@ -87,6 +79,7 @@ def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     if unassigned and len(layout) == spec.shards:
         yield AssignSlots(tuple(zip((node for node in layout if not node.slots), unassigned, strict=True)))
     yield from _switch_mode(spec, state)
+    yield from _raise_replica_minimums(spec, state)
     yield from _retire(spec, state, layout)
     yield from _divide_slots(spec, state, layout)
     # Half of a swap leaves one shard a replica short. The other half then counts as a repair.
@@ -103,9 +96,10 @@ def _wait_for(problems: Iterable[str]) -> None:
         raise ClusterUnready(problem)
 
 
-def _require_authority(spec: ClusterSpec, state: ClusterState) -> None:
+def require_authority(spec: ClusterSpec, state: ClusterState) -> None:
+    """Raise as `choose_step` does if the state rules out every change."""
     voters = [node for node in state.nodes if node.is_member]
-    if not state.owners or len(voters) == 1:
+    if not state.owners or (len(voters) == 1 and not spec.name):
         _wait_for(f"{each}. It may belong to an existing cluster, so no new one is formed." for each in state.silent)
     absent = [node for node in voters if not node.is_up]
     if 2 * len(absent) >= len(voters):
@@ -132,22 +126,18 @@ def _find_unassigned(spec: ClusterSpec, state: ClusterState) -> list[tuple[int, 
     return ranges[len(owners) :]
 
 
-def _configure(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
-    if spec.revision is None:
-        if missing := {name: value for name, value in spec.entries.items() if name not in state.catalog}:
-            yield SetEntries(missing)
-        return
-    # 1. A new file drains a shard. 2. A watcher that still has the old one fills it again. 3. Its hosts are deleted.
-    receipt = Receipt.find(state.catalog)
-    if receipt.digest != spec.revision.digest and receipt.changed_s >= spec.revision.changed_s:
-        raise PlanError("the cluster follows a newer file. To use this one, run `apply` once without --watch.")
-    if (receipt.digest, receipt.result) != (spec.revision.digest, fingerprint(state.catalog, spec.entries)):
-        is_growing = 0 < len(state.owners) < spec.shards or state.catalog.get(REBALANCING) == "yes"
-        if is_growing and 0 < Config(maxmemory=spec.entries.get("maxmemory", "0")).maxmemory < state.largest_bytes:
-            raise FileRejected("settings.maxmemory: the keys do not fit until the slots have moved. Lower it later.")
-        dropped = tuple(name for name in receipt.names if name in state.catalog and name not in (*spec.entries, *_KEPT))
-        revision = spec.revision._replace(changed_s=max(spec.revision.changed_s, receipt.changed_s))
-        yield ApplyFile(revision, spec.entries, dropped)
+def _set_defaults(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
+    missing = {name: value for name, value in spec.entries.items() if name not in state.catalog}
+    if missing and not spec.name:
+        yield SetEntries(missing)
+
+
+def _raise_replica_minimums(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
+    """Make writes depend on more replicas only once every shard has them in sync."""
+    available = min(sum(each.is_ready for each in state.shard_of(node)[1:]) for node in state.owners)
+    for name, count in spec.replica_minimums.items():
+        if int(state.catalog.get(name, 0)) < count <= available:
+            yield SetEntries({name: str(count)})
 
 
 def _switch_mode(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:

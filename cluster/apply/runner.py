@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
+
+from pyredis_cluster.node.findings.members import examine_voter_placement
 
 from ..admin.acl import DEFAULT_USER, find_password
+from ..admin.catalog import REBALANCING, SPEC
 from ..admin.connections import Access
+from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready
 from ..errors import ClusterUnready, OperatorError, PlanError
+from .identity import require_identity
 from .observe import Observation
-from .planner import choose_step, plan_steps
-from .spec import ClusterSpec
-from .state import ClusterState, Receipt
-from .steps import FileRejected, Join, MoveSlots, Step
+from .planner import choose_step, plan_steps, require_authority
+from .spec import ClusterSpec, Contact
+from .state import ClusterState
+from .steps import Join, MoveSlots, Step
+from .store import StoreSpec, plan_store
 
 FULL_SYNC_TIMEOUT_S = 3600.0
 QUIET_S = 3.0
@@ -24,7 +31,7 @@ QUIET_S = 3.0
 POLL_S = 0.1
 WATCH_POLL_S = 1.0
 SETTLE_S = 2.0
-"""How long a watcher waits after the file has changed, or a node has come or gone."""
+"""How long a watcher waits after the desired state has changed, or a node has come or gone."""
 ABSENCE_S = 10.0
 """The same while a listed node is down. It may only be restarting."""
 UNSETTLED_MAX_S = 30.0
@@ -33,7 +40,7 @@ BACKOFF_FIRST_S, BACKOFF_MAX_S = 1.0, 600.0
 RETRY_MAX_S = 15.0
 LOGINS_MAX = 4
 
-MATCHES = "the cluster matches the file"
+MATCHES = "the cluster is in its desired state"
 
 
 class Backoff:
@@ -55,76 +62,164 @@ class Backoff:
         self._steps[step] = now_s + min(pause_s / 2, RETRY_MAX_S), pause_s
 
 
-class Runner:
-    """Applies a spec, and passes each change to `report` before making it.
+@dataclass
+class Plan:
+    """The steps to expect. `obstacle` is what will remain wrong after them, or ""."""
+
+    steps: list[Step] = field(default_factory=list)
+    losses: Collection[Loss] = ()
+    warnings: Collection[str] = ()
+    obstacle: str = ""
+
+
+class _Worker(ABC):
+    """Reads a cluster and takes steps. It passes each change to `report` before making it.
 
     What it remembers only makes it more patient or more careful. A new one can continue at any point.
     """
 
     def __init__(self, spec: ClusterSpec, access: Access, report: Callable[[str], None]) -> None:
+        self._spec = spec
         self._access = access
         self._report = report
-        self._explained = ""
+        self._backoff, self._failure = Backoff(), ""
         self._logins: list[Access] = []
         self._seeds: list[Address] = []
-        self._member_ids: set[str] = set()
-        self._use(spec)
 
-    def _use(self, spec: ClusterSpec) -> None:
-        self._spec, self._backoff, self._failure = spec, Backoff(), ""
-        if password := find_password(spec.entries, self._access.username):
+    def _add_password(self, password: str | None) -> None:
+        if password:
             self._logins = [*dict.fromkeys([replace(self._access, password=password), *self._logins])][:LOGINS_MAX]
 
     @contextmanager
-    def _observe(self) -> Iterator[Observation]:
+    def _observe(self, seeds: Collection[Address] = ()) -> Iterator[Observation]:
         anonymous = replace(self._access, username=DEFAULT_USER, password=None)
         logins = [*dict.fromkeys([*self._logins, self._access, anonymous])]
-        with Observation(self._spec, logins, self._seeds) as cluster:
-            members = {node.id: node.address for node in cluster.state.nodes if node.is_member}
-            if members and self._member_ids and self._member_ids.isdisjoint(members):
-                raise ClusterUnready("no member of the cluster answers. If it is gone for good, restart `apply`.")
+        with Observation(self._spec, logins, [*self._seeds, *seeds]) as cluster:
+            self._require_own_cluster(cluster)
             if cluster.state.owners:
-                self._member_ids, self._seeds = {*members}, [*filter(None, members.values())]
+                self._seeds = [node.address for node in cluster.state.nodes if node.is_member and node.address]
             yield cluster
 
-    def preview(self, wait_s: float) -> tuple[list[Step], str]:
-        """Return the steps to expect and what will then remain wrong, or "". The spec overrides any earlier file.
+    @abstractmethod
+    def _require_own_cluster(self, cluster: Observation) -> None:
+        """Raise OperatorError unless these are the nodes to work on."""
+
+    def _advance(self, cluster: Observation, state: ClusterState) -> bool:
+        """Take one step, or return False if none is left. Raise OperatorError if it has to wait, or fails."""
+        if (step := choose_step(self._spec, state)) is None:
+            if problem := describe_unready([*cluster.topology.members.values()]):
+                raise ClusterUnready(problem)
+            return False
+        if not (delay := self._try_step(cluster, step)):
+            return True
+        if not isinstance(step, Join):
+            raise ClusterUnready(delay)
+        members = tuple(node for node in state.nodes if node.is_member)  # Meanwhile, do without the others.
+        return self._advance(cluster, replace(state, nodes=members, silent=(delay, *state.silent)))
+
+    def _try_step(self, cluster: Observation, step: Step) -> str:
+        """Run a step and return "", or return why it is not due yet."""
+        lines = (step.first_part() if isinstance(step, MoveSlots) else step).describe()
+        if not self._backoff.try_start(step, time.monotonic()):
+            return self._failure or f"pausing before the next attempt to {lines[-1]}"
+        self._failure = ""
+        for line in lines:
+            self._report(line)
+        try:
+            step.run(cluster)
+        except OperatorError as error:
+            self._failure = str(error)
+            self._backoff.on_failed(step, time.monotonic())
+            raise
+        return ""
+
+
+class Runner(_Worker):
+    """Makes a cluster match a spec. A spec with a name first becomes the cluster's desired state."""
+
+    def __init__(
+        self,
+        spec: ClusterSpec,
+        access: Access,
+        report: Callable[[str], None],
+        *,
+        may_create: bool = False,
+        allowed: Collection[Risk] = (),
+    ) -> None:
+        super().__init__(spec, access, report)
+        self._may_create = may_create
+        self._allowed = allowed
+        self._explained = ""
+        self._member_ids: set[str] = set()
+        self._is_stored = False
+        self._reviewed_entries: dict[str, str] | None = None
+        """The catalog that the plan has been compared with."""
+        self._add_password(find_password(spec.entries, access.username))
+
+    def _require_own_cluster(self, cluster: Observation) -> None:
+        members = {node.id for node in cluster.state.nodes if node.is_member}
+        if members and self._member_ids and self._member_ids.isdisjoint(members):
+            raise ClusterUnready("no member of the cluster answers")
+        require_identity(self._spec, cluster, may_create=self._may_create)
+        if cluster.state.owners:
+            self._member_ids = members
+
+    def _plan_store(self, cluster: Observation) -> StoreSpec | None:
+        """Return the change of the catalog that is still needed. Raise PlanError if another run has made one."""
+        spec, catalog = self._spec, cluster.state.catalog
+        if not spec.name:
+            return None
+        require_authority(spec, cluster.state)
+        if self._is_stored:
+            if catalog.get(SPEC) != spec.encode():
+                raise PlanError("another `apply` has replaced the desired state, so this one stops")
+            return None
+        step = plan_store(spec, cluster)
+        entries = {name: value for name, value in catalog.items() if name != REBALANCING}
+        if step and self._reviewed_entries not in (None, entries):
+            raise PlanError("the catalog has changed since the plan was made. Run `apply` again to see a new plan.")
+        self._reviewed_entries, self._is_stored = entries, step is None
+        return step
+
+    def preview(self, wait_s: float) -> Plan:
+        """Return the plan without changing anything.
 
         Raises:
             OperatorError: If the spec cannot be applied, or no step becomes possible within `wait_s`.
         """
-        deadline_s, receipt = time.monotonic() + wait_s, Receipt()
+        deadline_s = time.monotonic() + wait_s
         while True:
-            steps: list[Step] = []
+            plan = Plan()
             try:
                 with self._observe() as cluster:
-                    if not receipt.digest:  # A file that is applied during the wait is a later one.
-                        self._supersede(receipt := Receipt.find(cluster.state.catalog))
-                    for step in plan_steps(self._spec, cluster.state):
-                        # A new file may raise the limits first.
-                        if isinstance(step, MoveSlots) and "maxmemory" not in self._spec.entries:
-                            step.require_capacity(cluster.topology)
-                        steps.append(step)
-                return steps, ""
+                    self._fill_plan(plan, cluster)
+                return plan
             except PlanError:
                 raise
             except OperatorError as error:
-                if steps:
-                    return steps, str(error)
+                if plan.steps:
+                    return replace(plan, obstacle=str(error))
                 if time.monotonic() >= deadline_s:
                     raise
                 self._explain_wait(error, deadline_s - wait_s)
             time.sleep(POLL_S)
 
+    def _fill_plan(self, plan: Plan, cluster: Observation) -> None:
+        state = cluster.state
+        if not state.silent:
+            voters = [node.location for node in state.nodes if node.is_listed and node.is_up]
+            plan.warnings = [*map(str, examine_voter_placement(voters))]
+        if store := self._plan_store(cluster):
+            plan.steps, plan.losses, state = [store], store.losses, store.predict(state)
+        for step in plan_steps(self._spec, state):
+            if isinstance(step, MoveSlots) and not (store and "maxmemory" in store.changes):
+                step.require_capacity(cluster.topology)
+            plan.steps.append(step)
+
     def _explain_wait(self, error: OperatorError, since_s: float) -> None:
         if time.monotonic() - since_s > QUIET_S and str(error) != self._explained:
             self._explained = str(error)
             self._report(f"waiting: {error}")
-
-    def _supersede(self, receipt: Receipt) -> None:
-        if revision := self._spec.revision:
-            changed_s = max(time.time(), receipt.changed_s + 0.001)
-            self._spec = replace(self._spec, revision=revision._replace(changed_s=changed_s))
 
     def converge(self, timeout_s: float = READY_TIMEOUT_S) -> None:
         """Take steps until the cluster matches the spec and is ready.
@@ -142,7 +237,7 @@ class Runner:
                     previous_slots, slots = slots, [node.slots for node in cluster.state.owners]
                     if is_syncing or slots != previous_slots:  # A watcher may be the one that moves them.
                         busy_s = min(started_s, progress_s + FULL_SYNC_TIMEOUT_S)
-                    if not self._advance(cluster, cluster.state):
+                    if not (self._store(cluster) or self._advance(cluster, cluster.state)):
                         return
                 progress_s = busy_s = time.monotonic()
             except OperatorError as error:
@@ -152,64 +247,68 @@ class Runner:
                 # Reading a large cluster takes CPU time that its nodes may need in order to get ready.
                 time.sleep(min(max(POLL_S, time.monotonic() - started_s), WATCH_POLL_S))
 
-    def _advance(self, cluster: Observation, state: ClusterState) -> bool:
-        """Take one step, or return False if none is left. Raise OperatorError if it has to wait, or fails."""
-        if (step := choose_step(self._spec, state)) is None:
-            if problem := describe_unready([*cluster.topology.members.values()]):
-                raise ClusterUnready(problem)
+    def _store(self, cluster: Observation) -> bool:
+        """Change the catalog, or return False if it has the spec already."""
+        if (step := self._plan_store(cluster)) is None:
             return False
-        lines = (step.first_part() if isinstance(step, MoveSlots) else step).describe()
-        if not self._backoff.try_start(step, time.monotonic()):
-            reason = self._failure or f"pausing before the next attempt to {lines[0]}"
-            if isinstance(step, Join):  # Meanwhile, do without these nodes.
-                members = tuple(node for node in state.nodes if node.is_member)
-                return self._advance(cluster, replace(state, nodes=members, silent=(reason, *state.silent)))
-            raise ClusterUnready(reason)
-        self._failure = ""
-        for line in lines:
-            self._report(line)
-        try:
-            step.run(cluster)
-        except OperatorError as error:
-            self._failure = str(error)
-            self._backoff.on_failed(step, time.monotonic())
-            raise
+        require_allowed(step.losses, self._allowed)
+        if delay := self._try_step(cluster, step):
+            raise ClusterUnready(delay)
+        self._reviewed_entries, self._is_stored = None, not step.is_partial
         return True
 
-    def watch(self, reload: Callable[[], ClusterSpec]) -> Iterator[str]:
-        """Keep repairing, and yield the status after each round, or "" after a change.
 
-        `reload` returns the current spec. If that raises PlanError or is rejected, the previous one stays in force.
-        """
-        settling, latest, accepted, rejection = _Settling(), self._spec, self._spec, ""
+class Watcher(_Worker):
+    """Repairs a cluster towards its stored state. It never forms a cluster, and never changes that state.
+
+    If `load` raises PlanError after its first call, its previous result stays in force.
+    """
+
+    def __init__(
+        self, load: Callable[[], Contact], access: Access, report: Callable[[str], None], *, max_bytes_per_s: int = 0
+    ) -> None:
+        self._load = load
+        self._contact = load()
+        self._settling = _Settling()
+        unknown = ClusterSpec(shards=0, replicas=0, nodes=self._contact.nodes, max_bytes_per_s=max_bytes_per_s)
+        super().__init__(unknown, access, report)
+
+    def watch(self) -> Iterator[str]:
+        """Keep repairing, and yield the status after each attempt, or "" after a change."""
         while True:
+            problem = ""
             try:
-                if (spec := reload()) != latest and self._is_complete(spec, reload):
-                    latest, accepted, rejection = spec, self._spec, ""
-                    self._use(spec)
-                problem = rejection
+                self._contact = self._load()
             except PlanError as error:
-                problem = str(error)
-            status = MATCHES
+                problem = f"{error}\n"
             try:
-                with self._observe() as cluster:
-                    if not settling.is_over(cluster.state, time.monotonic()) and choose_step(self._spec, cluster.state):
-                        raise ClusterUnready("nodes have just come or gone")
-                    if self._advance(cluster, cluster.state):
-                        status = ""
+                status = "" if self._repair() else problem + MATCHES
             except OperatorError as error:
-                status = f"waiting: {error}"
-                if isinstance(error, FileRejected) and self._spec is not accepted:
-                    rejection = str(error)
-                    self._use(accepted)
-            yield f"{problem}\nWith the previous file: {status}" if problem and status else status
+                status = f"{problem}waiting: {error}"
+            yield status
             time.sleep(WATCH_POLL_S if status else POLL_S)
 
-    @staticmethod
-    def _is_complete(spec: ClusterSpec, reload: Callable[[], ClusterSpec]) -> bool:
-        """The first half of a file that is being written may be valid too."""
-        time.sleep(SETTLE_S)
-        return reload() == spec
+    def _require_own_cluster(self, cluster: Observation) -> None:
+        name, state = self._spec.name, cluster.state
+        if not (cluster.reference and cluster.reference.cluster_name == name and state.owners):
+            reason = state.silent[0] if state.silent else "Run `apply` once without --watch"
+            raise ClusterUnready(f"no member of the cluster '{name}' answers. {reason}")
+
+    def _repair(self) -> bool:
+        self._add_password(self._contact.password)
+        self._spec = replace(self._spec, name=self._contact.name)
+        with self._observe(self._contact.nodes) as cluster:
+            state = cluster.state
+            if (stored := ClusterSpec.find_stored(state.catalog)) is None:
+                require_authority(self._spec, state)  # Without a majority, the catalog has not been read.
+                raise ClusterUnready("the cluster has no desired state. Run `apply` once without --watch")
+            if stored.encode() != self._spec.encode():
+                self._spec = replace(stored, max_bytes_per_s=self._spec.max_bytes_per_s)
+                self._backoff, self._failure, self._settling = Backoff(), "", _Settling()
+                return True  # Other nodes may be listed now, so the cluster has to be read again.
+            if not self._settling.is_over(state, time.monotonic()) and choose_step(self._spec, state):
+                raise ClusterUnready("the nodes or the desired state have just changed")
+            return self._advance(cluster, state)
 
 
 class _Settling:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import tomllib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
-from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -17,7 +18,8 @@ from pyredis_cluster.node.cluster.catalog.settings import check_limits
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.protocol.errors import CommandError
 
-from ..admin.catalog import REBALANCING, RECEIPT
+from ..admin.acl import find_password
+from ..admin.catalog import APPLY_ENTRIES, NAME, SPEC
 from ..admin.durability import DURABILITIES, MIN_REPLICAS, Durability, sync_settings
 from ..admin.plan import Address
 from ..admin.settings import canonical_name
@@ -25,13 +27,8 @@ from ..errors import PlanError
 
 _T = TypeVar("_T")
 _TYPE_NAMES = {int: "an integer", str: "a string", list: "an array", dict: "a table"}
-
-
-class Revision(NamedTuple):
-    """Identifies the content of a file and its secrets. `changed_s` is the Unix time of their last change."""
-
-    digest: str
-    changed_s: float
+_STORED_FIELDS = ("shards", "replicas", "durability", "entry_names", "replica_minimums")
+_REPLICA_MINIMUMS = (MIN_REPLICAS, "min-replicas-to-write")
 
 
 @dataclass(frozen=True)
@@ -42,7 +39,9 @@ class ClusterSpec:
         replicas: The number per shard.
         durability: None leaves the mode as it is.
         entries: The users and settings, as CATALOG SET takes them.
-        revision: None if it is not from a file. Its entries are then only defaults.
+        name: "" for the goal of `create` or `scale`, which is not stored. Its entries are only defaults.
+        entry_names: The entries that the file has set. The next file withdraws those that it lacks.
+        replica_minimums: The entries that make writes depend on replicas.
         keeps_spares: Whether the nodes that no shard needs stay empty, instead of being additional replicas.
         max_bytes_per_s: The limit for slot migrations, or 0.
     """
@@ -52,19 +51,52 @@ class ClusterSpec:
     nodes: tuple[Address, ...]
     durability: Durability | None = None
     entries: Mapping[str, str] = field(default_factory=dict, repr=False)
-    revision: Revision | None = None
+    name: str = ""
+    entry_names: Collection[str] = ()
+    replica_minimums: Mapping[str, int] = field(default_factory=dict)
     keeps_spares: bool = True
     max_bytes_per_s: int = 0
 
+    def encode(self) -> str:
+        """Return the value of the catalog's `SPEC`. The name, the users and the settings are entries of their own."""
+        fields = {key: getattr(self, key) for key in _STORED_FIELDS}
+        return json.dumps({**fields, "nodes": [*map(str, self.nodes)]}, sort_keys=True)
 
-def digest_of(value: object) -> str:
-    return sha256(repr(value).encode()).hexdigest()[:16]
+    @classmethod
+    def find_stored(cls, catalog: Mapping[str, str]) -> ClusterSpec | None:
+        """Return the desired state in a catalog, without `entries`, or None if there is none."""
+        try:
+            stored = json.loads(catalog[SPEC])
+            fields = {key: stored[key] for key in _STORED_FIELDS}
+            return cls(nodes=tuple(map(Address.parse, stored["nodes"])), name=catalog[NAME], **fields)
+        except (KeyError, ValueError, TypeError):
+            return None
+
+
+class Contact(NamedTuple):
+    """All that a watcher takes from a file: how to find the cluster, and how to log in."""
+
+    name: str
+    nodes: tuple[Address, ...]
+    password: str | None = None
 
 
 def read_spec(path: Path) -> ClusterSpec:
     """Read a cluster.toml and the secrets that it names, or raise PlanError."""
+    with _reading(path) as file:
+        return _Parser(path.parent).parse_spec(file)
+
+
+def read_contact(path: Path, user: str) -> Contact:
+    """Read only the name, the nodes and one user's password, or raise PlanError."""
+    with _reading(path) as file:
+        return _Parser(path.parent).parse_contact(file, user)
+
+
+@contextmanager
+def _reading(path: Path) -> Iterator[dict[str, Any]]:
     try:
-        return _Reader(path).read()
+        yield tomllib.loads(path.read_text(encoding="utf-8"))
     except OSError as error:
         raise PlanError(f"cannot read {path}: {error.strerror}") from None
     except (ValueError, PlanError) as error:
@@ -99,14 +131,25 @@ def _parse_nodes(value: object, needed: int) -> tuple[Address, ...]:
     return tuple(nodes)
 
 
-class _Reader:
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._changed_s = 0.0
+def _parse_name(value: object) -> str:
+    if not re.fullmatch(r"[\w.-]{1,128}", name := _require("name", value, str), re.ASCII):
+        raise PlanError("name: expected up to 128 letters, digits, dots, hyphens and underscores")
+    return name
 
-    def read(self) -> ClusterSpec:
-        file = tomllib.loads(self._read_text(self._path))
-        _reject_unknown("", file, ("shards", "replicas", "nodes", "durability", "settings", "users"))
+
+class _Parser:
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def parse_contact(self, file: Mapping[str, Any], user: str) -> Contact:
+        users, settings = (_require(key, file.get(key, {}), dict) for key in ("users", "settings"))
+        logins = {name: value for name, value in settings.items() if name.lower() in ("requirepass", "masterauth")}
+        entries = self._parse_settings(logins, node_count=0)
+        entries[USERS] = self._parse_user(user, users[user]) if user in users else ""
+        return Contact(_parse_name(file.get("name")), _parse_nodes(file.get("nodes"), 1), find_password(entries, user))
+
+    def parse_spec(self, file: Mapping[str, Any]) -> ClusterSpec:
+        _reject_unknown("", file, ("name", "shards", "replicas", "nodes", "durability", "settings", "users"))
         shards, replicas = (_require(key, file.get(key), int) for key in ("shards", "replicas"))
         if not 1 <= shards <= SLOT_COUNT:
             raise PlanError(f"shards: expected 1 to {SLOT_COUNT}, not {shards}")
@@ -118,21 +161,32 @@ class _Reader:
 
         entries = sync_settings(replicas) if durability == "sync" else {}
         entries |= self._parse_settings(_require("settings", file.get("settings", {}), dict), len(nodes))
-        if int(entries.get(MIN_REPLICAS, 0)) > replicas:
-            raise PlanError(f"settings.{MIN_REPLICAS}: with more than `replicas`, all writes would fail")
+        minimums = {name: int(entries[name]) for name in _REPLICA_MINIMUMS if name in entries}
+        for name, count in minimums.items():
+            if count > replicas:
+                raise PlanError(f"settings.{name}: with more than `replicas`, all writes would fail")
         if "users" in file:
             users = _require("users", file["users"], dict)
             if "default" in users and "requirepass" in entries:
                 raise PlanError("settings.requirepass: it would override users.default. Keep one of them")
             entries[USERS] = "\n".join(self._parse_user(name, users[name]) for name in sorted(users))
-        digest = digest_of((shards, replicas, [*map(str, nodes)], durability, sorted(entries.items())))
-        return ClusterSpec(shards, replicas, nodes, durability, entries, Revision(digest, self._changed_s))
+        name = _parse_name(file.get("name"))
+        return ClusterSpec(
+            shards,
+            replicas,
+            nodes,
+            durability,
+            entries,
+            name=name,
+            entry_names=sorted(entries),
+            replica_minimums=minimums,
+        )
 
     def _parse_settings(self, table: Mapping[str, Any], node_count: int) -> dict[str, str]:
         settings, config = dict[str, str](), Config()
         for given, value in table.items():
             key, name = f"settings.{given}", canonical_name(given)
-            if name in (*settings, RECEIPT, REBALANCING):
+            if name in (*settings, *APPLY_ENTRIES):
                 raise PlanError(f"{key}: it is repeated, or reserved")
             if name == "cluster-durability":
                 raise PlanError(f"{key}: use `durability` at the top of the file")
@@ -167,7 +221,7 @@ class _Reader:
                 secret = os.environ.get(source)
             case {"file": str(source), **others} if not others:
                 try:
-                    secret = self._read_text(self._path.parent / source).rstrip("\r\n")
+                    secret = (self._directory / source).read_text(encoding="utf-8").rstrip("\r\n")
                 except (OSError, ValueError) as error:
                     raise PlanError(f"{key}: cannot read {source}: {getattr(error, 'strerror', 'not UTF-8')}") from None
             case _:
@@ -175,8 +229,3 @@ class _Reader:
         if not secret:  # An empty password would let everyone in.
             raise PlanError(f"{key}: {source} is empty or not set")
         return secret
-
-    def _read_text(self, path: Path) -> str:
-        with path.open(encoding="utf-8") as file:
-            self._changed_s = max(self._changed_s, os.fstat(file.fileno()).st_ctime)
-            return file.read()

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 
-from ..admin.catalog import RECEIPT
 from ..admin.placement import Location
 from ..admin.plan import Address
-from .spec import digest_of
 
 
 @dataclass(frozen=True)
@@ -48,37 +45,6 @@ class Node:
         return self.is_up and self.is_admitted and not self.problem
 
 
-class Receipt(NamedTuple):
-    """The catalog's record of the latest file.
-
-    Attributes:
-        digest: That of its `Revision`, as is `changed_s`.
-        names: The entries that it has set.
-        result: The `fingerprint` of those entries afterwards. The nodes rewrite values in their own way.
-    """
-
-    digest: str = ""
-    changed_s: float = 0
-    names: tuple[str, ...] = ()
-    result: str = ""
-
-    @classmethod
-    def find(cls, catalog: Mapping[str, str]) -> Self:
-        try:
-            digest, changed_s, names, result, *_ = json.loads(catalog[RECEIPT])
-            return cls(digest, float(changed_s), tuple(map(str, names)), result)
-        except (KeyError, ValueError, TypeError):
-            return cls()
-
-    def to_entry(self) -> dict[str, str]:
-        return {RECEIPT: json.dumps(self)}
-
-
-def fingerprint(catalog: Mapping[str, str], names: Iterable[str]) -> str:
-    """Digest the values of some entries, and `requirepass`, which would override a user's password."""
-    return digest_of([catalog.get(name) for name in (*sorted(names), "requirepass")])
-
-
 @dataclass(frozen=True)
 class ClusterState:
     """A cluster at one moment. Before it is formed, its only member is the first listed node.
@@ -87,7 +53,7 @@ class ClusterState:
         nodes: Those that are listed come first, in the order of the spec.
         silent: Why each listed address that does not answer could not be read.
         conflicts: What rules out any change, such as a node of another cluster or a shard without a leader.
-        largest_bytes: The most memory that a primary uses within its `maxmemory`.
+        catalog_version: `catalog` is at least this recent.
     """
 
     nodes: tuple[Node, ...] = ()
@@ -96,7 +62,7 @@ class ClusterState:
     catalog: Mapping[str, str] = field(default_factory=dict, repr=False)
     is_sync: bool = False
     min_sync_replicas: int = 0
-    largest_bytes: int = 0
+    catalog_version: int = 0
 
     @property
     def owners(self) -> list[Node]:

@@ -2,36 +2,27 @@
 
 from __future__ import annotations
 
-import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from pyredis_cluster.node.cluster.catalog.model import USERS
-
 from .._util.terminal import counted
 from ..admin import membership
-from ..admin.acl import DEFAULT_USER
-from ..admin.catalog import change_catalog, read_catalog, set_entries
+from ..admin.catalog import change_catalog, set_entries
 from ..admin.connections import in_parallel
 from ..admin.durability import Durability
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
-from ..errors import ClusterUnready, NodeRefused, OperatorError, PlanError
+from ..errors import ClusterUnready, OperatorError
 from ..resharding.migrate_slots import list_jobs
 from ..resharding.reshard import Resharder, plan_goals
 from .observe import Observation
-from .spec import Revision
-from .state import ClusterState, Node, Receipt, fingerprint
+from .state import ClusterState, Node
 
 STEP_TIMEOUT_S = 7.0
 """How long a step waits for its effect. Meanwhile nothing else is repaired."""
 SLOTS_PER_STEP = 1024
-
-
-class FileRejected(PlanError):
-    """The cluster cannot take a file's users or settings. Nothing was changed."""
 
 
 class Step(ABC):
@@ -49,54 +40,10 @@ class Step(ABC):
 
 
 def _create_catalog(cluster: Observation) -> None:
-    if not cluster.state.owners and not cluster.state.catalog:
-        change_catalog(cluster.topology.members.values(), "CREATE", ())
-
-
-@dataclass(frozen=True)
-class ApplyFile(Step):
-    """Give the catalog the entries of a file, and withdraw those that only the previous file had."""
-
-    revision: Revision
-    entries: Mapping[str, str] = field(repr=False, hash=False)
-    dropped: tuple[str, ...]
-
-    def describe(self) -> list[str]:
-        changes = (("set", self.entries), ("unset", self.dropped))
-        return [f"{verb} {', '.join(names)}" for verb, names in changes if names] or ["record this file in the catalog"]
-
-    def predict(self, state: ClusterState) -> ClusterState:
-        catalog = {**state.catalog, **self.entries}
-        return replace(state, catalog=catalog | self._confirm(catalog))
-
-    def run(self, cluster: Observation) -> None:
-        _create_catalog(cluster)
-        members = cluster.topology.members.values()
-        pending = Receipt(*self.revision, (*self.entries, *self.dropped)).to_entry()
-        entries = {**({USERS: ""} if USERS in self.dropped else {}), **self.entries, **pending}
-        # No user may disable itself. So `default` first creates the operator's user, who then does the rest.
-        if is_partial := cluster.is_anonymous and f"user {cluster.user} " in entries.get(USERS, ""):
-            entries[USERS] = re.sub(rf"(?m)^user {DEFAULT_USER} .*", "", entries[USERS])
-        try:
-            set_entries(members, entries)
-        except NodeRefused as error:
-            if error.message.startswith(("ERR", "NOPERM")) and " may " not in error.message:
-                raise FileRejected(self._name_key(error.message)) from None
-            raise
-        cluster.fence_other_files()
-        if settings := [name for name in self.dropped if name != USERS]:
-            change_catalog(members, "UNSET", settings)
-        if not is_partial and (catalog := read_catalog(members)).items() >= pending.items():
-            set_entries(members, self._confirm(catalog))
-
-    def _confirm(self, catalog: Mapping[str, str]) -> dict[str, str]:
-        return Receipt(*self.revision, tuple(self.entries), fingerprint(catalog, self.entries)).to_entry()
-
-    def _name_key(self, message: str) -> str:
-        """Reword a node's error, which refers to users by their line numbers."""
-        names = [line.split()[1] for line in self.entries.get(USERS, "").splitlines()]
-        text = message.removeprefix("ERR ").partition("WARNING")[0].strip()
-        return "the file was rejected: " + re.sub(r"users:(\d+):", lambda at: f"users.{names[int(at[1]) - 1]}:", text)
+    """Give a new cluster its ID."""
+    members = cluster.topology.members.values()
+    if not cluster.state.catalog_version and all(each.has_catalog for each in members):
+        change_catalog(members, "CREATE", ())
 
 
 @dataclass(frozen=True)
@@ -145,6 +92,7 @@ class AssignSlots(Step):
     def run(self, cluster: Observation) -> None:
         if not cluster.state.owners:
             membership.prepare_founders([*cluster.nodes.values()])
+            _create_catalog(cluster)
         for node, bounds in self.ranges:
             cluster.nodes[node.id].connection.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
 
@@ -271,7 +219,7 @@ class MoveSlots(Step):
         goals = plan_goals([move], cluster.topology)
 
         def require_connection(_: object) -> None:
-            """Stop the resharder, which would reconnect, if a newer file has fenced this run off."""
+            """Stop the resharder, which would reconnect, if a new desired state has fenced this run off."""
             try:
                 source.connection.call("PING")
             except OperatorError as error:

@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
-from ..admin.catalog import NODE_LOGIN, REBALANCING, RECEIPT, read_catalog
+from ..admin.catalog import APPLY_ENTRIES, NODE_LOGIN, read_catalog
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.plan import Address
 from ..admin.settings import read_settings
@@ -147,7 +147,7 @@ def take_backup(
 
 def _save_catalog(members: Sequence[Member], writer: Writer) -> tuple[ShardFile | None, str]:
     try:
-        values = {name: value for name, value in read_catalog(members).items() if name not in (RECEIPT, REBALANCING)}
+        values = {name: value for name, value in read_catalog(members).items() if name not in APPLY_ENTRIES}
         if USERS in values:  # Their passwords are hashed, so another cluster's nodes could not derive their login.
             values = read_settings(members[0].connection, NODE_LOGIN) | values
     except NodeRefused as error:  # A user may be trusted with the keys, but not with the passwords.

@@ -325,7 +325,9 @@ EXTENSIONS: tuple[Directive, ...] = (
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
     Bool("cluster-ignore-catalog-users", False, IMMUTABLE | HIDDEN),
     # Notes that `pyredis-cluster apply` keeps in the catalog.
-    String("cluster-apply-receipt", "", HIDDEN),
+    String("cluster-name", "", HIDDEN),
+    String("cluster-spec", "", HIDDEN),
+    String("cluster-apply-receipt", "", HIDDEN),  # Unused, but the files of 0.3.0 have it.
     Bool("cluster-rebalancing", False, HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
 )

@@ -7,7 +7,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.admin.catalog import REBALANCING, RECEIPT
+from pyredis_cluster.admin.catalog import APPLY_ENTRIES
 from pyredis_cluster.node.config.kinds import Directive, Flags
 from pyredis_cluster.node.config.table import DIRECTIVES, OBSERVABILITY
 
@@ -50,5 +50,5 @@ def test_directive_is_implemented_or_marked_unsupported(directive: Directive) ->
     if directive.flags & UNSUPPORTED:
         assert not rooms, f"{directive.name} is read in {rooms}: delete the mark if it's carried out now"
         assert directive.flags & UNSUPPORTED != UNSUPPORTED, "one mark is enough"
-    elif directive.name not in (RECEIPT, REBALANCING):  # `apply` reads these from the catalog.
+    elif directive.name not in APPLY_ENTRIES:  # `apply` reads these from the catalog.
         assert rooms or takes_effect_itself, f"nothing reads {directive.name}: mark it IGNORED or REJECTED"

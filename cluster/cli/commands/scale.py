@@ -85,7 +85,7 @@ def _propose(operator: Operator, target: Target, shards: int, port: int | None) 
     elif port is not None:
         raise click.UsageError("--port is for new nodes, and this starts none")
     else:
-        show_plan(operator, *Runner(_to_spec(target, plan), target.access, print).preview(AGREEMENT_TIMEOUT_S))
+        show_plan(operator, Runner(_to_spec(target, plan), target.access, print).preview(AGREEMENT_TIMEOUT_S))
     if plan.leaving:
         operator.console.print(f"  delete the nodes on {', '.join(map(str, plan.leaving))}")
         if len(plan.staying) == 2:

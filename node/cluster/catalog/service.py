@@ -24,7 +24,7 @@ from ..handshake import Purpose
 from ..streams import BusStreams
 from .local import CHANGE_TIMEOUT_MS, FROZEN, NOT_CAUGHT_UP, LocalCatalog, Plan
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
-from .model import BACKUP, Catalog, Holding, Writes
+from .model import BACKUP, SETTING, Catalog, Holding, Writes
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
 
@@ -232,8 +232,10 @@ class CatalogService:
     def info_fields(self) -> dict[str, int | str]:
         """Return the fields for INFO cluster. The age is missing until a backup has been recorded."""
         context, origin = self._context, self.catalog.stamp.origin
+        name = self.catalog.entries.get((SETTING, "cluster-name"))
         fields: dict[str, int | str] = {
             "cluster_id": f"{origin:016x}" if origin else "",
+            "cluster_name": as_text(name.value) if name else "",
             "cluster_unset_maxmemory": self._settings.own_text("maxmemory"),
             "cluster_unset_maxmemory_policy": self._settings.own_text("maxmemory-policy"),
             "cluster_backup_max_age_seconds": context.config.cluster_backup_max_age,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from ...cluster.catalog.local import Plan
 from ...cluster.catalog.model import BACKUP, SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.service import REPLY_TIMEOUT_MS, CatalogService, Outcome
@@ -9,7 +11,7 @@ from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
 from ...execution.command import command
-from ...protocol.arguments.numbers import parse_integer_between
+from ...protocol.arguments.numbers import parse_integer, parse_integer_between
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, array, bulk, integer
 from ...server.data_node import DataNode
@@ -33,6 +35,11 @@ def _require_local_command(server: DataNode, client: Client, *args: bytes) -> No
         raise CommandError(f"This needs {as_text(args[0])}, which rename-command has hidden")
     if error := server.users.check_permissions(client, local, [*args], False):
         raise error
+
+
+def _require_reader(server: DataNode, client: Client) -> None:
+    _require_local_command(server, client, b"ACL", b"LIST")
+    _require_local_command(server, client, b"CONFIG", b"GET")
 
 
 def _change(server: DataNode, client: Client, args: list[bytes], action: str, plan: Plan) -> bytes:
@@ -68,29 +75,41 @@ def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes
 
 @node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="server")
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CATALOG SET name value [name value ...] [NX] -> integer
+    """CATALOG SET name value [name value ...] [UNSET names] [IFVERSION version] [NX | DRYRUN] -> integer | array
 
     Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
+    UNSET also unsets some settings, whose names are separated by spaces. IFVERSION fails if the catalog has another
+    version. DRYRUN only returns the names and the values that would be written.
+
     Complexity: O(N) where N is the size of the catalog
     """
     service, values = _find_service(server, client), dict(zip(map(bytes.lower, args[2::2]), args[3::2], strict=False))
-    if (options := [*map(bytes.upper, args[2 + 2 * len(values) :])]) not in ([], [b"NX"]):
+    if (options := [*map(bytes.upper, args[2 + 2 * len(values) :])]) not in ([], [b"NX"], [b"DRYRUN"]):
         raise SyntaxError_
+    version = parse_integer(values.pop(b"ifversion")) if b"ifversion" in values else None
     if (text := values.pop(USERS.encode(), None)) is not None:
         _require_local_command(server, client, b"ACL", b"SETUSER")
     if values:
         _require_local_command(server, client, b"CONFIG", b"SET")
+    unset = _parse_names(client, values.pop(b"unset", b"").split())
     file = None if text is None else service.users.parse_file(text)
     settings = client.config.parse_shared({as_text(name): as_text(value) for name, value in values.items()})
     check_limits(settings, len(server.cluster.core.nodes))
 
     def plan(catalog: Catalog) -> Writes:
-        writes = service.users.plan(catalog, client.user.name, file, settings)
-        if options and any(key in catalog.entries for key, value in writes.items() if value is not None):
+        if version not in (None, catalog.stamp.version):
+            raise CommandError(f"The catalog has version {catalog.stamp.version} now. Nothing was changed", "TRYAGAIN")
+        writes = _plan_unset(unset, catalog) | service.users.plan(catalog, client.user.name, file, settings)
+        if b"NX" in options and any(key in catalog.entries for key, value in writes.items() if value is not None):
             raise CommandError("The catalog already has one of these entries. Nothing was changed")
         return writes
 
+    if b"DRYRUN" in options:
+        _require_reader(server, client)
+        writes = plan(service.catalog)
+        return client.resp.bulks([part for key, value in writes.items() for part in (key[-1].encode(), value)])
     actions = [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
+    actions += (f"unset {name}" for name in unset)
     if file:
         actions.append(service.users.describe_change(file))
     return _change(server, client, args, ", ".join(actions), plan)
@@ -104,18 +123,22 @@ def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the size of the catalog
     """
     _require_local_command(server, client, b"CONFIG", b"SET")
+    names = _parse_names(client, args[2:])
+    return _change(server, client, args, f"unset {', '.join(names)}", partial(_plan_unset, names))
+
+
+def _parse_names(client: Client, words: list[bytes]) -> list[str]:
     table = client.config.table
-    names = [table[name].name if name in table else name for name in (as_text(arg).lower() for arg in args[2:])]
+    return [table[name].name if name in table else name for name in (as_text(word).lower() for word in words)]
 
-    def plan(catalog: Catalog) -> Writes:
-        for name in names:
-            if name in SECRET_LINES:
-                raise CommandError(f"Unsetting '{name}' could lock you out. Set it to the value that you want")
-            if not catalog.version_of(SETTING, name):
-                raise CommandError(f"The catalog has no setting '{name}'")
-        return {(SETTING, name): None for name in names}
 
-    return _change(server, client, args, f"unset {', '.join(names)}", plan)
+def _plan_unset(names: list[str], catalog: Catalog) -> Writes:
+    for name in names:
+        if name in SECRET_LINES:
+            raise CommandError(f"Unsetting '{name}' could lock you out. Set it to the value that you want")
+        if not catalog.version_of(SETTING, name):
+            raise CommandError(f"The catalog has no setting '{name}'")
+    return {(SETTING, name): None for name in names}
 
 
 @node_command("catalog|recordbackup", arity=3, flags=_CHANGE, since="9.0.0", group="server")
@@ -138,8 +161,7 @@ def catalog_get(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the size of the catalog
     """
     entries = _find_service(server, client).catalog.entries
-    _require_local_command(server, client, b"ACL", b"LIST")
-    _require_local_command(server, client, b"CONFIG", b"GET")
+    _require_reader(server, client)
     pairs = [(key[-1].encode(), entry.value) for key, entry in entries.items() if key[0] in (SETTING, USERS)]
     return client.resp.bulk_map([part for pair in pairs for part in pair])
 

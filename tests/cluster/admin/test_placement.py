@@ -62,7 +62,8 @@ def test_zones_are_shown_to_clients_and_checked() -> None:
             assert first.connection.call("HELLO", 2)[-2:] == [b"availability_zone", b"a"]
         with read_topology(addresses, Access()) as topology:
             assert [detail for kind, detail in check_cluster(topology).found if kind.severity == "warning"] == [
-                f"all 2 nodes of shard {first.address} are in zone a"
+                "3 of 4 voters are in zone a, so no failover is possible without it",
+                f"all 2 nodes of shard {first.address} are in zone a",
             ]
 
 

@@ -28,7 +28,7 @@ from tests.support.processes import Processes, ServerProcess, wait_until
 
 def write_file(path: Path, nodes: Sequence[ServerProcess], shards: int, replicas: int, rest: str) -> None:
     addresses = json.dumps([f"localhost:{node.port}" for node in nodes])
-    path.write_text(f"shards = {shards}\nreplicas = {replicas}\nnodes = {addresses}\n{rest}")
+    path.write_text(f"name = 'test'\nshards = {shards}\nreplicas = {replicas}\nnodes = {addresses}\n{rest}")
 
 
 @pytest.mark.system
@@ -45,19 +45,25 @@ def test_file_forms_a_cluster_and_keeps_its_users_and_settings(processes: Proces
             return connection.call(*args)
 
     write_file(path, nodes, 1, 2, admin + rest.replace("+ping", "+pong"))
-    assert "users.app: " in run("apply", path, "--yes").output
+    assert "users.app: " in run("apply", path, "--create", "--dry-run").output
     write_file(path, nodes, 1, 2, admin + rest)
-    assert "assign slots 0-16383" in succeed("apply", path, "--dry-run")
-    assert run("apply", path).exit_code == 1
+    assert "assign slots 0-16383" in succeed("apply", path, "--create", "--dry-run")
+    assert run("apply", path, "--create").exit_code == run("apply", path, "--yes").exit_code == 1
     assert nodes[0].call("CATALOG", "GET") == []
 
-    succeed("apply", path, "--yes")
+    succeed("apply", path, "--create", "--yes")
     assert call("app", "app", "PING")
     assert b"cluster_sync_state:in_sync" in call("default", "first", "INFO", "cluster")
     assert "nothing was changed" in succeed("apply", path)
     call("default", "first", "CATALOG", "SET", "maxmemory", "0")
     succeed("apply", path, "--yes")
     assert call("default", "first", "CONFIG", "GET", "maxmemory")[1] == b"1073741824"
+
+    write_file(path, nodes, 1, 2, admin + rest.replace("1gb", "2048"))
+    config_set = "config", "set", "maxmemory", 2048, "--cluster", nodes[0].port, "--password", "first"
+    for result in (run("apply", path, "--yes"), run(*config_set)):
+        assert result.exit_code == 1
+        assert "--allow-eviction" in result.output
 
     write_file(path, nodes, 1, 2, admin.replace("first", "second"))
     succeed("apply", path, "--yes", "--password", "first")
@@ -112,8 +118,9 @@ def test_watchers_restore_wiped_nodes_and_replaced_hosts(
             return is_spread and not topology.unreachable and not describe_unready([*topology.members.values()])
         return False
 
-    def publish() -> None:
+    def publish(*options: str) -> None:
         write_file(path, nodes, 3, 1, 'durability = "sync"\nsettings.requirepass = "secret"')
+        succeed("apply", path, "--yes", "--wait", 60, *options)
 
     def wait_until_whole() -> None:
         started_s = time.monotonic()
@@ -122,7 +129,7 @@ def test_watchers_restore_wiped_nodes_and_replaced_hosts(
 
     nodes, path, access = [*map(start, range(6))], tmp_path / "cluster.toml", Access(password="secret")
     command = [sys.executable, "-P", "-m", "pyredis_cluster", "apply", path, "--watch"]
-    publish()
+    publish("--create")
     watchers = [subprocess.Popen(command) for _ in range(2)]
     try:
         wait_until_whole()

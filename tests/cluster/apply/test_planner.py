@@ -13,10 +13,10 @@ import pytest
 from pyredis_cluster.admin.placement import Location
 from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.apply.planner import choose_step, plan_steps
-from pyredis_cluster.apply.spec import ClusterSpec, Revision
+from pyredis_cluster.apply.spec import ClusterSpec
 from pyredis_cluster.apply.state import ClusterState, Node
 from pyredis_cluster.apply.steps import AssignSlots, MoveSlots, Promote, Remove, Replicate
-from pyredis_cluster.errors import ClusterUnready, PlanError
+from pyredis_cluster.errors import ClusterUnready
 
 SLOTS = 60
 
@@ -115,19 +115,3 @@ def test_no_cluster_is_formed_while_a_node_is_silent() -> None:
     spec, state = generate(Random(1), 0)
     with pytest.raises(ClusterUnready, match="no new one is formed"):
         choose_step(spec, replace(state, silent=("a:1 does not answer",)))
-
-
-def test_memory_limit_cannot_fall_before_the_new_shards_have_their_slots() -> None:
-    spec, state = generate(Random(0), 1)
-    spec = replace(spec, entries={"maxmemory": "1kb"}, revision=Revision("new", 1))
-    assert choose_step(spec, replace(state, largest_bytes=1024))
-    with pytest.raises(PlanError, match=r"settings\.maxmemory"):
-        choose_step(spec, replace(state, largest_bytes=1025))
-
-
-def test_older_file_yields_to_a_newer_one() -> None:
-    spec, state = generate(Random(1), 2)
-    state = converge(replace(spec, revision=Revision("new", 2)), state)
-    assert choose_step(replace(spec, revision=Revision("new", 1)), state) is None
-    with pytest.raises(PlanError, match="follows a newer file"):
-        choose_step(replace(spec, revision=Revision("old", 1)), state)

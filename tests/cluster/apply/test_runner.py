@@ -11,11 +11,12 @@ from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.apply.observe import Observation
 from pyredis_cluster.apply.planner import choose_step
 from pyredis_cluster.apply.runner import MATCHES, Runner
-from pyredis_cluster.apply.spec import ClusterSpec, Revision
+from pyredis_cluster.apply.spec import ClusterSpec
 from pyredis_cluster.apply.steps import MoveSlots
+from pyredis_cluster.apply.store import plan_store
 from pyredis_cluster.errors import NodeUnreachable, OperatorError
 
-from tests.simulator.nodes.faults.planner import start_runner, watching, wipe
+from tests.simulator.nodes.faults.planner import CLUSTER_NAME, start_runner, watching, wipe
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
@@ -27,6 +28,10 @@ in_cluster = simulated(topology="cluster", shards=3, replicas=1, is_sync=True, p
 
 def spec_of(nodes: list[Node], shards: int = 3) -> ClusterSpec:
     return ClusterSpec(shards, 1, tuple(node.address for node in nodes))
+
+
+def file_of(nodes: list[Node], shards: int = 1, **entries: str) -> ClusterSpec:
+    return replace(spec_of(nodes, shards), name=CLUSTER_NAME, entries=entries, entry_names=sorted(entries))
 
 
 def count_steps(world: World, verb: str = "") -> int:
@@ -48,7 +53,7 @@ def assert_refused(world: World, reason: str) -> None:
         ([3], [4, 5], "no majority"),
         ([0], [3], "has no leader"),
         ([0, 3], [], "has no leader"),
-        ([0, 1, 2, 3, 4], [5], "no new one is formed"),
+        ([0, 1, 2, 3, 4], [5], "no member of the cluster answers"),
     ],
 )
 @in_cluster
@@ -80,34 +85,35 @@ def test_keys_of_a_listed_stranger_are_kept(world: World) -> None:
 
 @in_cluster
 def test_watcher_does_not_replace_a_lost_cluster_with_an_empty_one(world: World) -> None:
-    with watching(world, lambda: spec_of(world.nodes)) as statuses:
+    start_runner(world, file_of(world.nodes, 3)).converge()
+    with watching(world, world.nodes) as statuses:
         wait_for(world, lambda: statuses == [MATCHES])
         for node in world.nodes:
             wipe(node)
             node.start()
         world.scheduler.sleep(5)
-    assert "no member of the cluster answers" in statuses[0]
+    assert "no member of the cluster" in statuses[0]
     assert not count_steps(world, "assign")
 
 
 @in_cluster
 def test_watcher_with_the_old_file_does_not_undo_a_drain(world: World) -> None:
     world.nodes[2].call("SET", "foo", "kept")
-    old = replace(spec_of(world.nodes), revision=Revision("old", 1))
-    with watching(world, lambda: old) as statuses:
+    start_runner(world, file_of(world.nodes, 3)).converge()
+    with watching(world, world.nodes) as statuses:
         wait_for(world, lambda: statuses == [MATCHES])
-        start_runner(world, replace(spec_of(world.nodes[:4], 2), revision=Revision("new", 2))).converge()
+        start_runner(world, file_of(world.nodes[:4], 2)).converge()
         world.scheduler.sleep(3)
-    assert "newer file" in statuses[0]
+    assert statuses == [MATCHES]
     assert [len(node.core.nodes) for node in world.nodes] == [4, 4, 4, 4, 1, 1]
     assert sum(node.call("DBSIZE") for node in world.nodes) == 2
 
 
 @in_cluster
 def test_spare_replaces_a_node_that_stays_down_but_not_one_that_restarts(world: World) -> None:
-    start_runner(world, spec := spec_of(world.nodes, 2)).converge()
+    start_runner(world, file_of(world.nodes, 2)).converge()
     node, before = world.list_replicas()[0], count_steps(world, "make")
-    with watching(world, lambda: spec) as statuses:
+    with watching(world, world.nodes) as statuses:
         for down_s, replacements in ((3, 0), (13, 1)):
             node.machine.cut_power()
             world.scheduler.sleep(down_s)
@@ -120,9 +126,10 @@ def test_spare_replaces_a_node_that_stays_down_but_not_one_that_restarts(world: 
 
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
+    start_runner(world, file_of(world.nodes, 2)).converge()
     for node, zone in zip(world.nodes, "aabb", strict=True):
         node.call("CONFIG", "SET", "availability-zone", zone)
-    with watching(world, lambda: spec_of(world.nodes, 2)):
+    with watching(world, world.nodes):
         for _ in range(20):
             world.scheduler.sleep(2)
             for node in {*world.nodes[:2]} & {*world.list_replicas()}:
@@ -132,19 +139,19 @@ def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
 
 @in_cluster
 def test_run_that_waits_for_nodes_does_not_override_a_later_file(world: World) -> None:
-    spec = spec_of(world.nodes)
-    larger = replace(spec, nodes=(*spec.nodes, Address(spec.nodes[0].host, 1)), revision=Revision("larger", 1))
+    start_runner(world, spec := file_of(world.nodes, 3)).converge()
+    larger = replace(spec, nodes=(*spec.nodes, Address(spec.nodes[0].host, 1)))
     with pytest.raises(OperatorError, match="connect"):
         start_runner(world, larger).converge(timeout_s=1)
 
     def roll_back() -> None:
         world.scheduler.sleep(1)
-        runner = start_runner(world, replace(spec, revision=Revision("previous", 0)))
+        runner = start_runner(world, spec)
         runner.preview(wait_s=0)
         runner.converge()
 
     thread = world.operator.spawn("apply", roll_back)
-    with pytest.raises(OperatorError, match="newer file"):
+    with pytest.raises(OperatorError, match="replaced the desired state"):
         start_runner(world, larger).preview(wait_s=10)
     thread.join()
 
@@ -166,21 +173,19 @@ def test_run_keeps_waiting_while_another_process_moves_the_slots(world: World) -
 in_one_shard = simulated(topology="cluster", shards=1, replicas=3, is_sync=True)
 
 
-def file_of(nodes: list[Node], number: int, entries: dict[str, str]) -> ClusterSpec:
-    return replace(spec_of(nodes, 1), entries=entries, revision=Revision(str(number), number))
-
-
-@pytest.mark.parametrize("finished_steps", range(3))
+@pytest.mark.parametrize("finished_steps", range(2))
 @in_one_shard
 def test_frozen_run_cannot_finish_a_step_after_a_newer_file(world: World, finished_steps: int) -> None:
-    old = file_of(world.nodes[:3], 1, {"users": "user app on >old"})
+    old = file_of(world.nodes[:3], users="user app on >old")
+    with Observation(old, [world.access]) as cluster:
+        plan_store(old, cluster).run(cluster)
     for _ in range(finished_steps):
         with Observation(old, [world.access]) as cluster:
             choose_step(old, cluster.state).run(cluster)
         world.scheduler.sleep(0.5)
     with Observation(old, [world.access]) as cluster:
         step = choose_step(old, cluster.state)
-        start_runner(world, replace(file_of(world.nodes, 2, {"users": ""}), replicas=3)).converge()
+        start_runner(world, replace(file_of(world.nodes, users=""), replicas=3)).converge()
         with pytest.raises(NodeUnreachable):
             step.run(cluster)
     assert [len(shard) for shard in world.list_shards()] == [4]
@@ -189,8 +194,8 @@ def test_frozen_run_cannot_finish_a_step_after_a_newer_file(world: World, finish
 
 @in_one_shard
 def test_file_that_no_longer_names_the_mode_keeps_the_aof(world: World) -> None:
-    for number, entries in enumerate([sync_settings(3), {}], start=1):
-        start_runner(world, replace(file_of(world.nodes, number, entries), replicas=3)).converge()
+    for entries in (sync_settings(3), {}):
+        start_runner(world, replace(file_of(world.nodes, **entries), replicas=3)).converge()
     assert {(node.data.config.appendonly, node.data.config.appendfsync) for node in world.nodes} == {(True, "always")}
 
 
@@ -203,15 +208,14 @@ def test_no_copy_is_given_up_for_one_that_would_evict(world: World) -> None:
 
 
 @in_one_shard
-def test_rejected_file_and_node_that_cannot_join_delay_no_repair(world: World) -> None:
-    start_runner(world, spec := file_of(world.nodes, 1, {})).converge()
-    with watching(world, lambda: spec) as statuses:
+def test_node_that_cannot_join_delays_no_repair(world: World) -> None:
+    start_runner(world, file_of(world.nodes)).converge()
+    with watching(world, world.nodes) as statuses:
         wait_for(world, lambda: statuses == [MATCHES])
-        spec = file_of(world.nodes, 2, {"users": "user app +nonsense"})
         wipe(node := world.list_replicas()[0])
         node.arguments += ["--cluster-secret", "wrong" * 8]
         node.start()
-        wait_for(world, lambda: world.list_replicas() and "users.app" in statuses[0])
+        wait_for(world, world.list_replicas)
 
 
 @in_one_shard
@@ -220,5 +224,5 @@ def test_new_cluster_can_disable_the_default_user(world: World) -> None:
         wipe(node)
         node.start()
     entries = {"users": "user admin >secret on ~* &* +@all\nuser default off", "masteruser": "admin"}
-    Runner(file_of(world.nodes, 1, entries), Access("admin"), lambda _: None).converge()
+    Runner(file_of(world.nodes, **entries), Access("admin"), lambda _: None, may_create=True).converge()
     assert not any(node.data.users.default.enabled for node in world.nodes)

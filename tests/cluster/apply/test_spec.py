@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.apply.spec import read_spec
+from pyredis_cluster.apply.spec import read_contact, read_spec
 from pyredis_cluster.errors import PlanError
 
-BASE = {"shards": "1", "replicas": "1", "nodes": '["a:1", "[::1]:2"]'}
+BASE = {"name": '"shop"', "shards": "1", "replicas": "1", "nodes": '["a:1", "[::1]:2"]'}
 
 
 def write(directory: Path, values: dict[str, str]) -> Path:
@@ -19,6 +19,8 @@ def write(directory: Path, values: dict[str, str]) -> Path:
 @pytest.mark.parametrize(
     ("key", "values"),
     [
+        ("name", ["", "1", '""', '"a b"']),
+        ("settings.cluster-name", ['"other"']),
         ("shards", ["", "0", "true", '"3"', "1.5", "20000"]),
         ("replicas", ["", "-1"]),
         ("shard", ["1"]),
@@ -43,14 +45,19 @@ def test_error_names_the_key_and_no_secret(tmp_path: Path, key: str, values: lis
         assert "SECRET" not in str(raised.value)
 
 
-def test_secrets_are_read_and_belong_to_the_revision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_secrets_are_read_but_not_stored_with_the_layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PASSWORD", "one")
     (tmp_path / "secret").write_text("two\n")
     values = {
         "settings": '{ requirepass = { env = "PASSWORD" }, appendonly = true }',
         "users.app": '{ password = { file = "secret" }, rules = "~* +get" }',
     }
-    spec = read_spec(path := write(tmp_path, values))
+    spec = read_spec(write(tmp_path, values))
     assert spec.entries == {"requirepass": "one", "appendonly": "yes", "users": "user app >two on ~* +get"}
-    (tmp_path / "secret").write_text("three")
-    assert read_spec(path).revision.digest != spec.revision.digest
+    assert "two" not in spec.encode()
+
+
+def test_watcher_reads_only_what_it_needs_to_log_in(tmp_path: Path) -> None:
+    values = {"shards": "0", "settings.maxmemory": '"much"', "users.app.password": '{ file = "missing" }'}
+    contact = read_contact(write(tmp_path, values | {"users.admin": '{ password = "one", rules = "" }'}), "admin")
+    assert (contact.name, len(contact.nodes), contact.password) == ("shop", 2, "one")

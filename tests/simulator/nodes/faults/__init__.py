@@ -11,6 +11,7 @@ from . import (
     operations,
     planner,
     sentinel,
+    slips,
     state_files,
 )
 from .injection import FAULTS, Fault, Injection
@@ -29,5 +30,6 @@ __all__ = [
     "operations",
     "planner",
     "sentinel",
+    "slips",
     "state_files",
 ]

@@ -14,7 +14,7 @@ def _has_neighbor(settings: Settings) -> bool:
     return settings.has_neighbor
 
 
-def _check_separation(world: World) -> None:
+def check_separation(world: World) -> None:
     """Check the members of both clusters, and the neighbor's slots, keys and catalog. Other checks cover ours."""
 
     def find_down() -> str | None:
@@ -45,7 +45,7 @@ def meet_neighbor(run: Injection) -> Steps:
         access = world.neighbor_access if inviter in world.neighbors else world.access
         inviter.call("CLUSTER", "MEET", invited.address.host, invited.address.port, access=access)
     yield
-    _check_separation(world)
+    check_separation(world)
 
 
 @fault(6, runs_alone=True, applies=_has_neighbor)
@@ -65,10 +65,10 @@ def reuse_address(run: Injection) -> Steps:
     world.network.machines[away.address.host] = away.machine
     for node in (away, moved):
         node.start()
-    _check_separation(world)
+    check_separation(world)
 
 
 @fault(3, runs_alone=True, applies=_has_neighbor)
 def nodes_conf_of_neighbor(run: Injection) -> Steps:
     yield from start_as_duplicate(run, run.world.neighbors)
-    _check_separation(run.world)
+    check_separation(run.world)

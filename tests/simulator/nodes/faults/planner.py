@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Any
 
 from pyredis_cluster.apply import runner, steps
-from pyredis_cluster.apply.runner import MATCHES, Runner
-from pyredis_cluster.apply.spec import ClusterSpec
+from pyredis_cluster.apply.runner import MATCHES, Runner, Watcher
+from pyredis_cluster.apply.spec import ClusterSpec, Contact
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.resharding import reshard
 
@@ -19,20 +20,25 @@ from ..world import DATA_DIRECTORY, Node, World
 from .injection import Injection, fault
 
 CONVERGENCE_TIMEOUT_S = 120
+CLUSTER_NAME = "simulated"
 
 
-def start_runner(world: World, spec: ClusterSpec) -> Runner:
+def start_runner(
+    world: World, spec: ClusterSpec, report: Callable[[str], None] | None = None, **options: Any
+) -> Runner:
     steps.SLOTS_PER_STEP = reshard.BATCH_SLOTS_MAX = 4096
-    return Runner(spec, world.access, partial(world.timeline.note, "apply"))
+    return Runner(spec, world.access, report or partial(world.timeline.note, "apply"), **options)
 
 
 @contextmanager
-def watching(world: World, load: Callable[[], ClusterSpec], copies: int = 1) -> Iterator[list[str]]:
+def watching(world: World, listed: Sequence[Node], copies: int = 1) -> Iterator[list[str]]:
     """Run `apply --watch` during the block. Yields a list with the latest status of each copy."""
+    steps.SLOTS_PER_STEP = reshard.BATCH_SLOTS_MAX = 4096
     statuses, is_running = [""] * copies, True
+    contact = Contact(CLUSTER_NAME, tuple(node.address for node in listed))
 
     def watch(index: int) -> None:
-        for status in start_runner(world, load()).watch(load):
+        for status in Watcher(lambda: contact, world.access, partial(world.timeline.note, "apply")).watch():
             if status not in ("", statuses[index]):
                 world.timeline.note("apply", status)
             statuses[index] = status
@@ -55,16 +61,32 @@ def wipe(node: Node) -> None:
     node.machine.disk.sync_all()
 
 
-def _watch_until_matched(run: Injection, shards: int, replicas: int) -> None:
-    """Run one or two watchers without their pauses, and replace them with new ones now and then."""
+def _describe(world: World, shards: int, replicas: int) -> ClusterSpec:
+    return ClusterSpec(shards, replicas, tuple(node.address for node in world.data_nodes), name=CLUSTER_NAME)
+
+
+def choose_spec(run: Injection) -> ClusterSpec:
+    """Choose any number of shards and replicas that the nodes allow."""
+    replicas = run.rng.randint(min(1, run.world.settings.replicas), 2)
+    shards = run.rng.randint(1, len(run.world.data_nodes) // (1 + replicas))
+    run.hit(detail=f"{shards}x{1 + replicas}")
+    return _describe(run.world, shards, replicas)
+
+
+def _store(run: Injection, spec: ClusterSpec) -> None:
+    run.choose(run.world.data_nodes).call("CATALOG", "SET", "cluster-name", spec.name, "cluster-spec", spec.encode())
+
+
+def watch_until_matched(run: Injection) -> None:
+    """Run one or two watchers with stale files and without their pauses, and replace them now and then."""
     world = run.world
-    spec = ClusterSpec(shards, replicas, tuple(node.address for node in world.data_nodes))
     runner.SETTLE_S, runner.ABSENCE_S, runner.WATCH_POLL_S = 0, 0.5, 0.3
     deadline_s, statuses = world.scheduler.now_s + CONVERGENCE_TIMEOUT_S, [""]
     while {*statuses} != {MATCHES}:
         if world.scheduler.now_s > deadline_s:
             raise Violation("unavailable", f"apply ends with {statuses}")
-        with watching(world, lambda: spec, run.rng.randint(1, 2)) as statuses:
+        listed = run.rng.sample(world.data_nodes, 2) + world.neighbors
+        with watching(world, listed, run.rng.randint(1, 2)) as statuses:
             run.sleep_up_to(1.5)
         if "fix`" in statuses[0]:
             with suppress(OperatorError):
@@ -73,14 +95,10 @@ def _watch_until_matched(run: Injection, shards: int, replicas: int) -> None:
 
 @fault(0, is_planned=True, applies=lambda settings: settings.is_cluster)
 def apply(run: Injection) -> None:
-    """Choose any number of shards and replicas that the nodes allow."""
-    world, count = run.world, len(run.world.data_nodes)
-    if any(thread.name == "apply" and not thread.is_done for thread in world.operator.threads):
+    if any(thread.name == "apply" and not thread.is_done for thread in run.world.operator.threads):
         raise OperatorError("another spec is being applied")
-    replicas = run.rng.randint(min(1, world.settings.replicas), 2)
-    shards = run.rng.randint(1, count // (1 + replicas))
-    run.hit(detail=f"{shards}x{1 + replicas}")
-    _watch_until_matched(run, shards, replicas)
+    _store(run, choose_spec(run))
+    watch_until_matched(run)
 
 
 @fault(0, runs_alone=True, applies=lambda settings: settings.is_cluster and settings.replicas)
@@ -88,8 +106,9 @@ def lose_volume(run: Injection) -> None:
     shards = [shard for shard in run.world.list_shards() if shard[0].core.myself.owned]
     if len(sizes := {*map(len, shards)}) > 1 or sizes == {1}:
         raise OperatorError("no spec describes these shards")
+    _store(run, _describe(run.world, len(shards), len(shards[0]) - 1))
     wipe(node := run.hit_one(run.world.data_nodes))
     run.truth.on_files_changed(node)
     run.sleep_up_to(1)
     node.start()
-    _watch_until_matched(run, len(shards), len(shards[0]) - 1)
+    watch_until_matched(run)

@@ -1,0 +1,143 @@
+"""Wrong addresses, stale files and wrong units, on whole nodes in virtual time."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from pyredis_cluster.admin.losses import LossRefused, Risk
+from pyredis_cluster.apply.observe import Observation
+from pyredis_cluster.apply.runner import MATCHES
+from pyredis_cluster.apply.store import plan_store
+from pyredis_cluster.errors import NodeRefused, OperatorError, PlanError
+
+from tests.simulation.test_slips import start_empty_node
+from tests.simulator.nodes.faults.planner import CLUSTER_NAME, start_runner, watching
+from tests.simulator.nodes.script import wait_for
+from tests.simulator.nodes.world import World
+from tests.support.simulated import simulated
+
+from .test_runner import count_steps, file_of
+
+pytestmark = pytest.mark.exhaustive
+
+in_cluster = simulated(topology="cluster", shards=1, replicas=2)
+
+
+@pytest.mark.parametrize("is_formed", [False, True])
+@pytest.mark.parametrize("production_name", ["", "production", CLUSTER_NAME])
+@in_cluster
+def test_file_that_lists_a_node_of_another_cluster_changes_nothing(
+    world: World, production_name: str, is_formed: bool
+) -> None:
+    production, staging = world.data_nodes, [start_empty_node(world) for _ in range(2)]
+    if production_name:
+        start_runner(world, replace(file_of(production), name=production_name)).converge()
+    if is_formed:
+        start_runner(world, file_of(staging), may_create=True).converge()
+    before = count_steps(world)
+    for nodes in ([production[0], *staging], [*staging, production[1]]):
+        for may_create in (False, True):
+            with pytest.raises(OperatorError, match=r"belongs to|keeps only 1 of the 3"):
+                start_runner(world, file_of(nodes, users="user staging on"), may_create=may_create).converge(0.2)
+    assert count_steps(world) == before
+
+
+@in_cluster
+def test_only_create_forms_a_cluster_and_it_can_be_repeated(world: World) -> None:
+    nodes = [start_empty_node(world) for _ in range(2)]
+    with pytest.raises(PlanError, match="list its current nodes too"):
+        start_runner(world, file_of(nodes)).converge()
+    with watching(world, nodes):
+        world.scheduler.sleep(5)
+    assert not any(node.core.myself.owned or node.call("CATALOG", "GET") for node in nodes)
+    start_runner(world, file_of(nodes), may_create=True).converge()
+    assert not start_runner(world, file_of(nodes), may_create=True).preview(0).steps
+
+
+@in_cluster
+def test_watcher_leaves_users_and_settings_alone(world: World) -> None:
+    start_runner(world, file_of(world.nodes, users="user revoked on", hz="20")).converge()
+    world.nodes[0].call("CATALOG", "SET", "users", "", "hz", 30)
+    with watching(world, world.nodes) as statuses:
+        wait_for(world, lambda: statuses == [MATCHES])
+    assert (world.nodes[0].call("ACL", "USERS"), world.nodes[0].data.config.hz) == ([b"default"], 30)
+
+
+@in_cluster
+def test_plan_shows_old_and_new_values_but_no_secret(world: World) -> None:
+    start_runner(world, file_of(world.nodes, users="user a on >one\nuser b on", maxmemory="1gb", hz="20")).converge()
+    spec = replace(file_of(world.nodes, users="user a on >two", maxmemory="2gb"), replicas=2)
+    assert sorted(start_runner(world, spec).preview(0).steps[0].describe()) == [
+        "hz: 20 -> (unset)",
+        "maxmemory: 1073741824 -> 2147483648 bytes",
+        "replicas: 1 -> 2",
+        "store the desired state",
+        "user a: new password",
+        "user b: on sanitize-payload resetchannels -@all -> (unset)",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ({"maxmemory": "0"}, {"maxmemory": "2"}),
+        ({"maxmemory": "1gb"}, {}),
+        ({"maxmemory-policy": "noeviction"}, {"maxmemory-policy": "allkeys-lfu"}),
+        ({"maxmemory-policy": "volatile-lru"}, {}),
+    ],
+)
+@simulated(topology="cluster", directives={"maxmemory": 2, "maxmemory-policy": "allkeys-lru"})
+def test_settings_evict_keys_only_with_the_flag(world: World, old: dict[str, str], new: dict[str, str]) -> None:
+    start_runner(world, file_of(world.nodes, maxmemory="0")).converge()
+    world.nodes[0].call("SET", "k", "v")
+    start_runner(world, file_of(world.nodes, **old), allowed={Risk.EVICTION}).converge()
+    with pytest.raises(LossRefused, match="evict up to 1 key"):
+        start_runner(world, file_of(world.nodes, **new)).converge()
+    assert world.nodes[0].call("GET", "k")
+    start_runner(world, file_of(world.nodes, **new), allowed={Risk.EVICTION}).converge()
+    assert not world.nodes[0].call("GET", "k")
+
+
+@in_cluster
+def test_plan_is_not_applied_after_the_catalog_has_changed(world: World) -> None:
+    spec = file_of(world.nodes, users="user revoked on")
+    start_runner(world, spec).converge()
+    (runner := start_runner(world, spec := replace(spec, replicas=2))).preview(0)
+    with Observation(spec, [world.access]) as cluster:
+        step = plan_store(spec, cluster)
+        world.nodes[0].call("CATALOG", "SET", "users", "")
+        with pytest.raises(NodeRefused, match="TRYAGAIN"):
+            step.run(cluster)
+    with pytest.raises(PlanError, match="changed since the plan"):
+        runner.converge()
+
+
+@pytest.mark.parametrize("setting", ["min-sync-replicas", "min-replicas-to-write"])
+@simulated(topology="cluster", shards=2, replicas=0, is_sync=True)
+def test_writes_need_replicas_only_once_those_exist(world: World, setting: str) -> None:
+    first, new = world.nodes[0], [world.create_data_node() for _ in range(4)]
+    first.call("CATALOG", "SET", "cluster-name", CLUSTER_NAME)
+    spec = replace(file_of(world.nodes, **{setting: "1"}), shards=2, replicas=2, replica_minimums={setting: 1})
+    with pytest.raises(OperatorError, match="connect"):
+        start_runner(world, spec).converge(timeout_s=1)
+    with watching(world, [first]) as statuses:
+        for node in new:
+            node.start()
+        wait_for(world, lambda: world.scheduler.sleep(0.02) or (first.call("INCR", "b") and statuses == [MATCHES]))
+    assert first.data.config.text(setting) == "1"
+
+
+@simulated(topology="cluster", shards=1, replicas=0)
+def test_single_node_can_be_given_nodes_that_do_not_run_yet(world: World) -> None:
+    start_runner(world, replace(file_of(world.nodes), replicas=0)).converge()
+    world.create_data_node()
+    assert start_runner(world, file_of(world.nodes)).preview(0).steps
+
+
+@in_cluster
+def test_plan_warns_if_the_majority_depends_on_one_zone(world: World) -> None:
+    for node, zone in zip(world.nodes, "aab", strict=True):
+        node.call("CONFIG", "SET", "availability-zone", zone)
+    [warning] = start_runner(world, file_of(world.nodes)).preview(0).warnings
+    assert "2 of 3 voters are in zone a" in warning
