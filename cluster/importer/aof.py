@@ -6,8 +6,8 @@ import re
 import shutil
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import combinations
 from pathlib import Path
@@ -23,6 +23,9 @@ from pyredis_cluster.node.storage.codecs.errors import LoadError
 from pyredis_cluster.node.storage.keyspace import metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
+from .._util.terminal import counted
+from ..admin.losses import Loss, Risk, require_allowed
+from ..admin.topology import NodeView, parse_cluster_nodes
 from ..backup.offline import DATABASES, ReadOnlyAof, open_node
 from ..backup.records import DATABASES_MAX, DatabaseMap, Snapshot
 from ..errors import OperatorError
@@ -118,11 +121,14 @@ def replay_directories(
     databases: DatabaseMap,
     stack: ExitStack,
     report: Callable[[str], None],
+    *,
+    allowed: Collection[Risk] = (),
 ) -> list[Snapshot]:
     """Return a temporary snapshot for each shard's directory, and report the times that each one covers.
 
     Raises:
         OperatorError: If an AOF cannot be loaded, `until_s` is out of reach, or two of the AOFs overlap.
+        LossRefused: If the directory of a shard is missing.
     """
     shards, snapshots = [], []
     for directory in directories:
@@ -138,7 +144,39 @@ def replay_directories(
         _check_reach(shards, until_s)
     for first, second in combinations(shards, 2):
         _reject_overlap(first, second)
+    require_allowed(_find_missing_shards(shards), allowed)
     return snapshots
+
+
+def _find_missing_shards(shards: Sequence[_Shard]) -> Iterator[Loss]:
+    """Compare the shards with their nodes.conf files, because an AOF does not record which other shards exist."""
+    owners: dict[int, str] = {}
+    covered: set[int] = set()
+    for shard in shards:
+        views = _read_saved_nodes(shard.directory)
+        if shard.shard_id and not views:
+            problem = f"{shard.directory} is from a cluster, but has no nodes.conf to show whether a shard is missing"
+            yield Loss(Risk.DATA, problem, "Copy the node's whole directory")
+        primary_id = next((view.primary_id or view.node_id for view in views if "myself" in view.flags), None)
+        for view in views:
+            owners |= dict.fromkeys(view.slots, str(view.address or view.node_id))
+            if view.node_id == primary_id:
+                covered.update(view.slots)
+    if missing := owners.keys() - covered:
+        names = ", ".join(sorted({owners[slot] for slot in missing}))
+        problem = f"no directory has the {counted(len(missing), 'slot')} of {names}, so keys would be missing"
+        yield Loss(Risk.DATA, problem, "Name one directory for each shard")
+
+
+def _read_saved_nodes(directory: Path) -> list[NodeView]:
+    """Return the members in the nodes.conf beside an AOF's own directory, if there is exactly one such file."""
+    found = []
+    node_directory = directory.resolve().parent if any(directory.glob("*.manifest")) else directory
+    for path in node_directory.glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
+        with suppress(OSError, ValueError, OperatorError):
+            if views := parse_cluster_nodes(path.read_text().rpartition("\nvars ")[0]):
+                found.append(views)
+    return found[0] if len(found) == 1 else []
 
 
 def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:

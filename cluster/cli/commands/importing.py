@@ -20,6 +20,7 @@ from rich.live import Live
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.evictions import require_no_evictions
+from ...admin.losses import Risk
 from ...backup.layout import Servers
 from ...backup.records import DatabaseMap, Snapshot
 from ...backup.restore import load_snapshots
@@ -32,7 +33,7 @@ from ...importer.live import TRIAL_PAUSE_S, LiveImport, ShardStatus, abandon
 from ...importer.scan import scan_snapshots
 from ...importer.shard import Phase
 from ...local.target import Target
-from ..options import Endpoint, Operator, endpoint_value, with_target
+from ..options import Endpoint, Operator, allow_options, endpoint_value, with_target
 from .backup import loading_bar
 
 STATUS_INTERVAL_S = 5.0
@@ -124,6 +125,7 @@ def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snap
 )
 @click.option("--replace", is_flag=True, help="Let an RDB file or AOF overwrite existing keys. Other keys are kept.")
 @click.option("--abandon", "abandons", is_flag=True, help="End an unfinished import, and keep the keys that it wrote.")
+@allow_options(Risk.DATA)
 @_source_options
 @with_target
 def import_command(
@@ -137,6 +139,7 @@ def import_command(
     modules: Sequence[str],
     replace: bool,
     abandons: bool,
+    allowed: frozenset[Risk],
     source_password: str | None,
     databases: DatabaseMap,
 ) -> None:
@@ -166,7 +169,7 @@ def import_command(
         from ...importer.aof import replay_directories  # It loads the whole server, which other commands do not need.
 
         with ExitStack() as stack:
-            snapshots = replay_directories(directories, until_s, modules, databases, stack, click.echo)
+            snapshots = replay_directories(directories, until_s, modules, databases, stack, click.echo, allowed=allowed)
             _load(operator, snapshots, cluster, replace=replace)
     elif isinstance(source, Path):
         with ExitStack() as stack:

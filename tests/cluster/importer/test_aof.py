@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -28,7 +29,7 @@ from .support import LIBRARY, SOURCE_OPTIONS, command, contents, fill, ports_of
 
 def write_aof(directory: Path, *files: str) -> Path:
     """Write incremental files, each from commands and annotations that are separated by commas."""
-    directory.mkdir()
+    directory.mkdir(parents=True)
     with open(directory / "a.manifest", "w") as manifest:
         for number, text in enumerate(files, 1):
             lines = text.encode().split(b", ")
@@ -166,3 +167,28 @@ def test_indexes_that_a_flush_dropped_return(processes: Processes, target: Local
     assert target.nodes[0].call("FT._LIST") == []
     command("import", target, directory, "--until", until)
     assert target.nodes[0].call("FT._LIST") == [b"index"]
+
+
+def test_import_of_only_some_shards_needs_a_flag(cluster: LocalCluster, target: LocalCluster, tmp_path: Path) -> None:
+    with ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
+        fill(client, 20)
+    first, second = (Path(node.call("CONFIG", "GET", "dir")[1].decode()) for node in cluster.nodes)
+    for sources in ([first], [first / "appendonlydir"]):
+        assert f"8,192 slots of 127.0.0.1:{cluster.nodes[1].port}" in command("import", target, *sources, exit_code=1)
+    bare = shutil.copytree(first / "appendonlydir", tmp_path / "bare")
+    assert "no nodes.conf" in command("import", target, bare, exit_code=1)
+    assert not contents(*ports_of(target))
+    command("import", target, first, "--allow-data-loss")
+    assert contents(*ports_of(target)) == contents(cluster.nodes[0].port)
+    command("import", target, first / "appendonlydir", second, "--replace")
+
+
+def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: Path) -> None:
+    nodes = "a h:1@2 master - 0 0 1 connected 0-9\nb h:3@4 {}master - 0 0 2 connected 10-16383\n"
+    nodes += "c h:5@6 {}slave a 0 0 1 connected\nvars currentEpoch 2 lastVoteEpoch 0\n"
+    primary, replica = (write_aof(tmp_path / name / "aof", f"#TS:100, SET {name} 1").parent for name in "bc")
+    (primary / "nodes-3.conf").write_text(nodes.format("myself,", ""))
+    (replica / "nodes-5.conf").write_text(nodes.format("", "myself,"))
+    with pytest.raises(OperatorError, match="10 slots of h:1"):
+        replay(100, primary)
+    assert replay(100, primary, replica).keys() == {b"b", b"c"}
