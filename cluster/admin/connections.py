@@ -102,7 +102,7 @@ class Access:
         """Open a connection and log in, or raise NodeUnreachable or NodeRefused."""
         try:
             return Connection(
-                address.host,
+                address.endpoint,
                 address.port,
                 self.timeout_ms,
                 username=self.username,

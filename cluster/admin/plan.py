@@ -23,6 +23,12 @@ class Address:
     host: str
     port: int
     hostname: str = field(default="", compare=False, repr=False)
+    is_reached_by_name: bool = field(default=False, compare=False, repr=False)
+
+    @property
+    def endpoint(self) -> str:
+        """What this process connects to. Other nodes always use `host`."""
+        return self.hostname if self.is_reached_by_name else self.host
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

@@ -6,10 +6,11 @@ A node's own report is authoritative. What other nodes say about it is used only
 from __future__ import annotations
 
 import re
+import socket
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
 from typing import TypeVar
@@ -573,7 +574,9 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         and "handshake" not in view.flags
     }
     found: list[Member] = []
-    for result in in_parallel(lambda view: _try_read(view, access), list(unknown.values())):
+    seed = next(iter(topology.members.values()))
+    prefers_name = any(view.address and view.address.hostname for view in unknown.values()) and _is_behind_nat(seed)
+    for result in in_parallel(lambda view: _try_read(view, access, prefers_name=prefers_name), list(unknown.values())):
         if isinstance(result, Member):
             found.append(result)
         else:
@@ -581,10 +584,46 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
     return found
 
 
-def _try_read(view: NodeView, access: Access) -> Member | UnreachableNode:
+def _is_behind_nat(member: Member) -> bool:
+    """Return whether a node has answered at another IP address than the one that it announces."""
+    try:
+        return member.connection.peer_ip() != member.location.host
+    except OperatorError:
+        return False
+
+
+def _list_routes(address: Address, *, prefers_name: bool) -> Iterator[Address]:
+    """Yield the ways to a node: its IP address and its host name. The order only saves timeouts."""
+    if not prefers_name:
+        yield address
+    if address.hostname and _has_other_ip(address):
+        yield replace(address, is_reached_by_name=True)
+    if prefers_name:
+        yield address
+
+
+def _has_other_ip(address: Address) -> bool:
+    """Return whether a node's host name resolves, and not only to its announced IP address."""
+    try:
+        return any(each[4][0] != address.host for each in socket.getaddrinfo(address.hostname, address.port))
+    except (OSError, UnicodeError):
+        return False
+
+
+def _try_read(view: NodeView, access: Access, *, prefers_name: bool) -> Member | UnreachableNode:
     if view.address is None:
         return UnreachableNode(view, "its address is unknown")
-    connection = AdminConnection(view.address, access)
+    reasons = []
+    for address in _list_routes(view.address, prefers_name=prefers_name):
+        result = _try_read_at(address, view, access)
+        if isinstance(result, Member):
+            return result
+        reasons.append(result.reason)
+    return UnreachableNode(view, "; ".join(dict.fromkeys(reasons)))
+
+
+def _try_read_at(address: Address, view: NodeView, access: Access) -> Member | UnreachableNode:
+    connection = AdminConnection(address, access)
     try:
         member = read_member(connection)
     except OperatorError as error:

@@ -167,7 +167,7 @@ class Session(Closeable):
     def _connect(self, address: Address) -> None:
         tls = self._access.context
         try:
-            connected = open_socket(address.host, address.port, CONNECT_TIMEOUT_MS)
+            connected = open_socket(address.endpoint, address.port, CONNECT_TIMEOUT_MS)
             if tls is not None:
                 connected = tls.wrap_socket(connected, server_hostname=address.hostname or address.host)
         except ClientError as error:

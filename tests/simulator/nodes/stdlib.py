@@ -53,6 +53,7 @@ def simulate_stdlib(scheduler: Scheduler, rng: Random) -> None:
         "secrets.token_bytes": rng.randbytes,
         "select.poll": lambda: current_process(scheduler).create_poll(),
         "socket.create_connection": create_connection,
+        "pyredis_cluster.admin.topology._has_other_ip": lambda _: False,  # The tools are inside the network.
         "pyredis_cluster.client.api.base.random": SimpleNamespace(Random=lambda: Random(rng.random())),
         "pyredis_cluster.admin.connections.ThreadPoolExecutor": lambda _: nullcontext(
             SimpleNamespace(map=map_in_threads)
