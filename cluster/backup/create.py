@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass
+from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.cluster.catalog.model import USERS
@@ -62,6 +63,8 @@ class Manifest:
     """The catalog's users and settings, if it had any."""
     catalog_error: str = ""
     """Why the catalog was left out."""
+    key_counts: tuple[int, ...] = ()
+    """The number of keys in each shard. The backups of 0.3.0 do not have it."""
 
     def render(self) -> str:
         """Return the text of manifest.json."""
@@ -85,7 +88,8 @@ def read_manifest(directory: Location) -> Manifest:
         unsharded = tuple(fields[_UNSHARDED_FIELD])
         catalog = ShardFile(**{**fields["catalog"], "slots": ()}) if fields["catalog"] else None
         sequence, catalog_error = int(fields["sequence"]), fields["catalog_error"]
-        return Manifest(float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error)
+        key_counts = tuple(map(int, fields.get("key_counts", ())))
+        return Manifest(float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error, key_counts)
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -130,7 +134,8 @@ def take_backup(
     """
     try:
         with open_writer(directory) as writer, ExitStack() as connections:
-            sequence = 1 + max(map(_read_sequence, find_backups(directory.parent)), default=0)
+            parent = directory.absolute().parent if isinstance(directory, Path) else directory.parent
+            sequence = 1 + max(map(_read_sequence, find_backups(parent)), default=0)
             started = _start_snapshots(seeds, access, identity or ClusterIdentity(), connections, diskless=diskless)
             with AdminConnection(started[0][0].address, access) as connection:
                 unsharded = tuple(sorted(unsharded_databases(connection)))
@@ -138,7 +143,8 @@ def take_backup(
             for primary in primaries:
                 connections.enter_context(primary.connection)
             catalog = _save_catalog(primaries, writer)
-            manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence, *catalog)
+            counts = tuple(primary.key_count for primary in primaries)
+            manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence, *catalog, counts)
             writer.commit(manifest.render().encode())
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
@@ -223,12 +229,12 @@ def _try_start_snapshots(
         if not all(began) or time.monotonic() > deadline:
             hint = ", or its repl-diskless-sync-delay is not 0" if diskless and not sources[0].is_pyredis else ""
             return [], f"a node was busy with another snapshot{hint}"
-        # A slot may have moved since the topology was read.
-        for primary in primaries:
-            current = read_member(primary.connection, allow_standalone=primary.is_standalone).myself
-            if current.ranges != primary.myself.ranges or current.migrating:
+        # Slots may have moved since the topology was read, and keys may have been deleted.
+        paused = [read_member(primary.connection, allow_standalone=primary.is_standalone) for primary in primaries]
+        for primary, current in zip(primaries, paused, strict=True):
+            if current.myself.ranges != primary.myself.ranges or current.myself.migrating:
                 return [], "slots were moved"
-    return list(zip(primaries, snapshots, strict=True)), ""
+    return list(zip(paused, snapshots, strict=True)), ""
 
 
 def _choose_source(topology: Topology, primary: Member) -> Member:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import secrets
 import shutil
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from pyredis_cluster.node.host.files import sync_path
@@ -24,15 +25,23 @@ Location = Path | S3Path
 
 
 class DirectoryWriter(Closeable):
-    """Writes a backup into a hidden directory, and then renames that. Closing it discards an unfinished backup."""
+    """Writes a backup into a hidden subdirectory, and then moves the files up. Closing discards an unfinished backup.
+
+    The directory itself is never replaced: it may be a mount point or a link, or have an owner and a mode of its own.
+    """
 
     def __init__(self, directory: Path) -> None:
-        if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-            raise OperatorError(f"{directory} is not empty")
         self._directory = directory
-        self._unfinished = directory.with_name(f".{directory.name}.unfinished")
-        self.close()
-        self._unfinished.mkdir(parents=True)
+        self._unfinished = directory / ".unfinished"
+        self._is_new = not directory.exists()
+        directory.mkdir(parents=True, exist_ok=True)
+        with ExitStack() as stack:
+            _lock_directory(directory, stack)
+            if any(path.name not in (self._unfinished.name, "lost+found") for path in directory.iterdir()):
+                raise OperatorError(f"{directory} is not empty")
+            shutil.rmtree(self._unfinished, ignore_errors=True)
+            self._unfinished.mkdir()
+            self._lock = stack.pop_all()
 
     def write(self, name: str, chunks: Iterable[bytes], mode: int = 0o666) -> str:
         """Store a file, and return the name that it got."""
@@ -43,13 +52,31 @@ class DirectoryWriter(Closeable):
         return name
 
     def commit(self, manifest: bytes) -> None:
+        parts = [*self._unfinished.iterdir()]
         self.write(MANIFEST, [manifest])
-        sync_path(self._unfinished)
-        self._unfinished.replace(self._directory)
-        sync_path(self._directory.parent)
+        for path in parts:
+            path.rename(self._directory / path.name)
+        sync_path(self._directory)
+        (self._unfinished / MANIFEST).rename(self._directory / MANIFEST)
+        sync_path(self._directory)
+        if self._is_new:
+            sync_path(self._directory.parent)
 
     def close(self) -> None:
-        shutil.rmtree(self._unfinished, ignore_errors=True)
+        with self._lock, suppress(OSError):
+            shutil.rmtree(self._unfinished)
+            if self._is_new:
+                self._directory.rmdir()  # This fails if the backup is complete.
+
+
+def _lock_directory(directory: Path, stack: ExitStack) -> None:
+    stack.callback(os.close, fd := os.open(directory, os.O_RDONLY))
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise OperatorError(f"another backup is being written to {directory}") from None
+    except OSError:
+        pass  # Some network file systems cannot lock a directory.
 
 
 class S3Writer(Closeable):

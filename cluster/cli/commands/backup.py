@@ -16,15 +16,17 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColum
 
 from ..._util.terminal import counted
 from ...admin.catalog import change_catalog
+from ...admin.losses import Risk
 from ...admin.topology import read_topology
-from ...backup.create import list_backups, read_manifest, take_backup
+from ...backup.create import read_manifest, take_backup
 from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
+from ...backup.retention import delete_old
 from ...backup.s3 import SCHEME, S3Path
-from ...backup.storage import Location, delete_backup
+from ...backup.storage import Location
 from ...errors import OperatorError
 from ...local.target import Target
-from ..options import Operator, with_target
+from ..options import Operator, allow_options, with_target
 from .config import change_values
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -60,9 +62,16 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
 @click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")
 @click.option("--diskless", is_flag=True, help="Do not use the nodes' disks. Needs repl-diskless-sync.")
+@allow_options(Risk.BACKUP)
 @with_target
 def backup(
-    operator: Operator, target: Target, path: Location, period_s: int | None, keep: int | None, diskless: bool
+    operator: Operator,
+    target: Target,
+    path: Location,
+    period_s: int | None,
+    keep: int | None,
+    diskless: bool,
+    allowed: frozenset[Risk],
 ) -> None:
     """Write a consistent backup of all shards to DIRECTORY, which may be s3://BUCKET/PREFIX.
 
@@ -80,9 +89,9 @@ def backup(
                 target.local.reload()  # Its nodes may have been restarted.
             _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
             if keep is not None:
-                delete_old(path, keep)
+                delete_old(path, keep, allowed)
         except OperatorError as error:
-            operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red")
+            operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red", markup=False, soft_wrap=True)
         due = max(due + period_s, time.monotonic())
         time.sleep(max(0.0, due - time.monotonic()))
 
@@ -114,13 +123,6 @@ def _record_backup(target: Target, started_s: float) -> None:
     with read_topology(target.running_seeds(), target.access, target.identity, allow_standalone=True) as topology:
         if members := [member for member in topology.members.values() if member.has_catalog]:
             change_catalog(members, "RECORDBACKUP", [str(int(time.monotonic() - started_s))])
-
-
-def delete_old(directory: Location, keep: int) -> None:
-    """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered."""
-    found = [path for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)]
-    for old in found[:-keep]:
-        delete_backup(old)
 
 
 @click.command()

@@ -16,7 +16,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.backup.create import Manifest, take_backup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
-from pyredis_cluster.cli.commands.backup import delete_old
+from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare

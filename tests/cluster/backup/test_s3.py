@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 from pyredis_cluster.backup import s3
 from pyredis_cluster.backup.create import list_backups, read_manifest
+from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.backup.s3 import S3Error, S3Path
-from pyredis_cluster.cli.commands.backup import delete_old
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.testing import LocalCluster
 

@@ -17,7 +17,7 @@ from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import parse_info
 from pyredis_cluster.backup.restore import newest_backup
-from pyredis_cluster.cli.commands.backup import delete_old
+from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError

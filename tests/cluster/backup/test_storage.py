@@ -1,0 +1,88 @@
+"""A backup leaves its directory as the operator has set it up, and never displaces the last good one."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from pyredis_cluster.admin.losses import LossRefused
+from pyredis_cluster.admin.plan import allocate_slots
+from pyredis_cluster.backup.create import Manifest, ShardFile, list_backups
+from pyredis_cluster.backup.retention import delete_old
+from pyredis_cluster.backup.storage import is_backup, open_writer
+from pyredis_cluster.errors import OperatorError
+
+from tests.cluster.cli.test_cli import run, succeed
+from tests.support.processes import Processes
+
+
+@pytest.mark.parametrize("name", [".", "../volume", "../link"])
+def test_existing_directory_is_filled_in_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    (volume := tmp_path / "volume").mkdir(0o700)
+    (tmp_path / "link").symlink_to(volume)
+    monkeypatch.chdir(volume)
+    before = volume.stat()
+    open_writer(Path(name)).close()
+    (volume / "lost+found").mkdir()
+    (volume / ".unfinished").mkdir()
+    (volume / ".unfinished/shard-0.rdb").write_text("of a backup that was killed")
+    with open_writer(Path(name)) as writer:
+        writer.write("shard-0.rdb", [b"keys"])
+        with pytest.raises(OperatorError, match="another backup"):
+            open_writer(volume)
+        assert not is_backup(volume)
+        writer.commit(b"{}")
+    with pytest.raises(OperatorError, match="not empty"):
+        open_writer(volume)
+    assert {path.name for path in volume.iterdir()} == {"lost+found", "manifest.json", "shard-0.rdb"}
+    assert (volume.stat().st_ino, volume.stat().st_mode) == (before.st_ino, before.st_mode)
+
+
+def test_failed_backup_removes_the_directory_that_it_created(tmp_path: Path) -> None:
+    with open_writer(tmp_path / "new") as writer:
+        writer.write("shard-0.rdb", [b"keys"])
+    assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.parametrize("flags", [(), ("--allow-backup-loss",)])
+def test_empty_server_displaces_a_backup_only_with_the_flag(
+    processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: tuple[str, ...]
+) -> None:
+    node, good = processes.node(), tmp_path / "saved/2020-01-01T000000Z"
+    node.call("SET", "key", 1)
+    succeed("backup", good, "--cluster", node.port)
+    node.call("FLUSHALL")
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=sys.exit)
+    monkeypatch.setattr("pyredis_cluster.cli.commands.backup.time", clock)
+    output = run("backup", good.parent, "--every=1h", "--keep=1", "--cluster", node.port, *flags).output
+    assert is_backup(good) == ("--allow-backup-loss" in output) == (not flags)
+
+
+@pytest.mark.parametrize("has_counts", [True, False], ids=["current", "0.3.0"])
+@pytest.mark.parametrize(
+    ("history", "kept"),
+    [
+        pytest.param([(90,), (90,), (0,), (3,), (5,)], [1, 4], id="emptied and written to"),
+        pytest.param([(90, 90, 90), (99, 0, 99), (99, 1, 99)], [0, 2], id="one shard emptied"),
+        pytest.param([(90, 90, 90), (60,)], [0, 1], id="replaced by a small server"),
+        pytest.param([(90,), (9,), (9,), (0,)], [0, 2, 3], id="two losses"),
+        pytest.param([(90,), (0,), (90,)], [2], id="restored"),
+        pytest.param([(90,), (30, 30, 30), (45, 45)], [2], id="resharded"),
+        pytest.param([(0,), (0,), (0,)], [2], id="always empty"),
+    ],
+)
+def test_last_backup_before_a_loss_is_kept(
+    tmp_path: Path, history: list[tuple[int, ...]], kept: list[int], has_counts: bool
+) -> None:
+    for number, sizes in enumerate(history):
+        pairs = zip(allocate_slots(len(sizes)), sizes, strict=True)
+        shards = tuple(ShardFile("", (slots,), "", 1 if has_counts else size, "") for slots, size in pairs)
+        (path := tmp_path / f"{number}Z").mkdir()
+        (path / "manifest.json").write_text(Manifest(0, shards, key_counts=sizes if has_counts else ()).render())
+        with suppress(LossRefused):
+            delete_old(tmp_path, 1)
+    assert [path.name for path in list_backups(tmp_path)] == [f"{number}Z" for number in kept]
