@@ -9,7 +9,7 @@ from ._util import interrupts
 
 def main() -> None:
     """Run the command line."""
-    # Handle Ctrl-C before the slow imports.
+    # Handle Ctrl-C and SIGTERM before the slow imports.
     interrupts.install()
     gc.disable()  # They create almost no garbage.
     from .cli.commands.main import run

@@ -8,14 +8,14 @@ x-files: &files ../deployment/etc:/etc/pyredis:ro
 x-service: &service
   image: pyredis-cluster
   pull_policy: never
+  # As process 1, the shell and Python would ignore a SIGTERM while they start.
+  init: true
   restart: unless-stopped
   stop_grace_period: 60s
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   pids_limit: 200
-  ulimits:
-    nofile: 65536
 
 services:
   apply:

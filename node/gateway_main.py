@@ -6,7 +6,7 @@ import re
 import sys
 from itertools import takewhile
 
-from .main import main as run_node
+from .__main__ import run as run_node
 
 USAGE = """Usage: pyredis-gateway HOST:PORT [HOST:PORT ...] [--port 6379] [--name value ...]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from .main import main as run_node
+from .__main__ import run as run_node
 
 USAGE = """Usage: pyredis-sentinel sentinel.conf [--name value ...]
 

@@ -23,8 +23,13 @@ def exit_immediately(_number: int, _frame: FrameType | None) -> NoReturn:
     os._exit(INTERRUPTED_EXIT_CODE)
 
 
+def _terminate(number: int, _frame: FrameType | None) -> NoReturn:
+    raise SystemExit(128 + number)
+
+
 def install() -> None:
-    """Make Ctrl-C exit immediately."""
+    """Make Ctrl-C exit immediately. SIGTERM raises SystemExit, so that commands clean up what they started."""
+    signal.signal(signal.SIGTERM, _terminate)
     # Shells start background jobs with SIGINT ignored. Keep it that way.
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, exit_immediately)

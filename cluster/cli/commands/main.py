@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import re
-import signal
 import sys
-from types import FrameType
-from typing import IO, Any, NoReturn
+from typing import IO, Any
 
 import click
 
@@ -126,9 +124,8 @@ for _command in (
 
 
 def run() -> None:
-    """Run the command line. SIGTERM raises SystemExit, so that commands clean up what they started."""
+    """Run the command line."""
     prepare_streams()
-    signal.signal(signal.SIGTERM, _terminate)
     _hide_passwords(sys.argv[1:])
     cli(complete_var=COMPLETION_VARIABLE)
 
@@ -139,7 +136,3 @@ def _hide_passwords(arguments: list[str]) -> None:
         from setproctitle import setproctitle
 
         setproctitle(f"{PROGRAM} {arguments[0] if arguments[0] in cli.commands else ''}")
-
-
-def _terminate(signal_number: int, _frame: FrameType | None) -> NoReturn:
-    raise SystemExit(128 + signal_number)

@@ -19,6 +19,8 @@ exec pyredis-cluster apply /etc/pyredis/cluster.toml --tls --cacert /etc/pyredis
 {{- define "pyredis.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
+# As process 1, the shell and Python would ignore a SIGTERM while they start.
+shareProcessNamespace: true
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
