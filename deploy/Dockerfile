@@ -18,14 +18,16 @@ RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server.data_node; \
 FROM python:3.12-slim
 RUN useradd --system --uid 10001 --home-dir /data --create-home pyredis
 COPY --from=build /opt/pyredis /opt/pyredis
-COPY deploy/conf/cluster-node.conf deploy/healthcheck.py deploy/start-node.sh /opt/pyredis/
+COPY deploy/conf/cluster-node.conf deploy/start-node.sh /opt/pyredis/
 ENV PATH=/opt/pyredis/bin:$PATH PYTHONUNBUFFERED=1
 USER pyredis
 WORKDIR /data
 VOLUME /data
-# The client port, the cluster bus over TCP and UDP, and metrics.
+# The client port, the cluster bus over TCP and UDP, and metrics and probes.
 EXPOSE 6379/tcp 16379/tcp 16379/udp 9121/tcp
 # On SIGTERM, the default stop signal, a primary fails over to a replica before it exits.
 ENTRYPOINT ["/opt/pyredis/start-node.sh", "6379", "--metrics-port=9121"]
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s \
-    CMD ["python", "/opt/pyredis/healthcheck.py", "ready", "6379", "--files=/etc/pyredis"]
+# The image has no curl, and starting Python is too slow on a busy host.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=300s \
+    CMD ["bash", "-ec", "exec <>/dev/tcp/127.0.0.1/9121; printf 'GET /readyz HTTP/1.0\\r\\n\\r\\n' >&0; \
+    answer=$(tail -n 1); echo $answer; [[ $answer = ok ]]"]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import ipaddress
 import signal
 import socket
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -16,7 +16,7 @@ from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from pyredis_cluster.client.transport.tls import ReloadingContext
-from pyredis_cluster.node.networking.fairness import serve_fairly
+from pyredis_cluster.node.networking.fairness import FairSet, owner_of_address
 from starlette.types import ASGIApp
 
 from ..admin.plan import Address
@@ -27,6 +27,7 @@ from .app import Dashboard
 from .monitor import Monitor
 
 CONNECTIONS_MAX = 128
+ACCEPT_RETRY_S = 0.1
 READ_TIMEOUT_S = 90
 """How long a browser's connection may be silent. It exceeds the time that a response can take."""
 
@@ -116,4 +117,36 @@ async def _serve_http(app: ASGIApp, config: Config, listener: socket.socket) -> 
         with suppress(Exception):
             await TCPServer(wrapped, config, context, {}, stream).run()
 
-    await serve_fairly([trio.socket.from_stdlib_socket(listener)], handle, CONNECTIONS_MAX)
+    await _serve_fairly(trio.socket.from_stdlib_socket(listener), handle)
+
+
+async def _serve_fairly(
+    listener: trio.socket.SocketType, handle: Callable[[trio.SocketStream], Awaitable[None]]
+) -> None:
+    """Handle connections until cancelled, sharing `CONNECTIONS_MAX` among their addresses."""
+    connections: FairSet[trio.CancelScope] = FairSet(CONNECTIONS_MAX)
+
+    async def handle_and_cancel(sock: trio.socket.SocketType, scope: trio.CancelScope) -> None:
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+            await handle(trio.SocketStream(sock))
+        scope.cancel()
+
+    async def serve(sock: trio.socket.SocketType, host: str) -> None:
+        async with trio.open_nursery() as connection:
+            if (evicted := connections.add(connection.cancel_scope, owner_of_address(host))) is not None:
+                evicted.cancel()
+            connection.start_soon(handle_and_cancel, sock, connection.cancel_scope)
+            with closing(sock):  # This also ends a write that the handler has shielded from cancellation.
+                await trio.sleep_forever()
+        connections.discard(connection.cancel_scope)
+
+    async with trio.open_nursery() as nursery:
+        while True:
+            try:
+                sock, (host, *_) = await listener.accept()
+            except ConnectionError:
+                continue
+            except OSError:  # out of file descriptors
+                await trio.sleep(ACCEPT_RETRY_S)
+                continue
+            nursery.start_soon(serve, sock, host)

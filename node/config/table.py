@@ -327,6 +327,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     # Notes that `pyredis-cluster apply` keeps in the catalog.
     String("cluster-apply-receipt", "", HIDDEN),
     Bool("cluster-rebalancing", False, HIDDEN),
+    Int("cluster-desired-replicas", 0, 0, INT_MAX, HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
 )
 """The directives that are specific to this server."""

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import ipaddress
 from collections import Counter, defaultdict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Hashable
+from contextlib import asynccontextmanager
 from typing import Generic, TypeVar
 
 import trio
@@ -22,7 +22,6 @@ Item = TypeVar("Item", bound=Hashable)
 WAITING_MAX = 64
 WAIT_TIMEOUT_S = 20.0
 _TASKS_REMEMBERED = 256
-_ACCEPT_RETRY_S = 0.1
 
 
 def owner_of_address(host: str) -> Owner:
@@ -121,45 +120,3 @@ class FairLimiter:
             for group in _groups(owner):
                 used_s[group] += duration_s
         return used_s
-
-
-async def serve_fairly(
-    listeners: Iterable[trio.socket.SocketType],
-    handle: Callable[[trio.SocketStream], Awaitable[None]],
-    connections_max: int,
-    is_allowed: Callable[[str], bool] = lambda _host: True,
-) -> None:
-    """Handle connections until cancelled, sharing `connections_max` among their addresses."""
-    connections: FairSet[trio.CancelScope] = FairSet(connections_max)
-
-    async def handle_and_cancel(sock: trio.socket.SocketType, scope: trio.CancelScope) -> None:
-        with suppress(trio.BrokenResourceError, trio.ClosedResourceError, OSError):
-            await handle(trio.SocketStream(sock))
-        scope.cancel()
-
-    async def serve(sock: trio.socket.SocketType, host: str) -> None:
-        async with trio.open_nursery() as connection:
-            if (evicted := connections.add(connection.cancel_scope, owner_of_address(host))) is not None:
-                evicted.cancel()
-            connection.start_soon(handle_and_cancel, sock, connection.cancel_scope)
-            with closing(sock):  # This also ends a write that the handler has shielded from cancellation.
-                await trio.sleep_forever()
-        connections.discard(connection.cancel_scope)
-
-    async def accept(listener: trio.socket.SocketType) -> None:
-        while True:
-            try:
-                sock, (host, *_) = await listener.accept()
-            except ConnectionError:
-                continue
-            except OSError:  # out of file descriptors
-                await trio.sleep(_ACCEPT_RETRY_S)
-                continue
-            if is_allowed(host):
-                nursery.start_soon(serve, sock, host)
-            else:
-                sock.close()
-
-    async with trio.open_nursery() as nursery:
-        for listener in listeners:
-            nursery.start_soon(accept, listener)

@@ -6,7 +6,6 @@ python -m tests.chaos.rollout --keys 2000000 --rollouts 5
 from __future__ import annotations
 
 import argparse
-import subprocess
 import sys
 import tempfile
 import threading
@@ -20,13 +19,12 @@ from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.local.fork_server import ForkServer
-from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import CONFIG_NAME, LaunchedCluster, NodeCommand, prepare
 from redis import RedisError
 
-from tests.support.processes import free_port
+from tests.support.probes import probe
+from tests.support.processes import free_port, wait_until
 
-DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
-PROBE = (sys.executable, str(DEPLOY / "healthcheck.py"), "ready")
 SETTINGS = [("save", "3600 1 300 100 60 10000"), ("shutdown-on-sigterm", "failover")]
 """Without the AOF of deploy/, a node that is stopped too early has more to lose."""
 KEYS = ("a", "b", "c")
@@ -85,8 +83,10 @@ def roll_out(directory: Path, keys: int, rollouts: int) -> list[Writer]:
         try:
             for node in cluster.nodes[::-1] * rollouts:
                 cluster.stop([node])
+                with (cluster.node_directory(node.port) / CONFIG_NAME).open("a") as config:
+                    config.write(f"metrics-port {(port := free_port())}\n")
                 cluster.start([node], Access())
-                subprocess.run([*PROBE, str(node.port), "--wait", "100"], check=True)
+                wait_until(lambda port=port: probe(port) == "ok", "the node is ready", 100)
         finally:
             stopping.set()
             for thread in threads:

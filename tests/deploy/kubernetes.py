@@ -157,7 +157,9 @@ class Container:
         self._due_s = time.monotonic() + PROBE_INTERVAL_S
 
     def passes(self, probe: str) -> bool:
-        return self.machine.try_run(*self._spec[probe]["exec"]["command"]).returncode == 0
+        request = self._spec[probe]["httpGet"]
+        (port,) = (each["containerPort"] for each in self._spec["ports"] if each["name"] == request["port"])
+        return self.machine.try_run("curl", "-f", f"{self.machine.ip}:{port}{request['path']}").returncode == 0
 
     def update(self) -> None:
         """Refresh its files. To save time, a ready pod is not probed again."""

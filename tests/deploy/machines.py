@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.style.test_deploy import ROOT, image_steps
 from tests.support.requirements import VENV_PATH, report_missing
 
-NAMESPACE_PROGRAMS = ("unshare", "nsenter", "mount", "ip")
+NAMESPACE_PROGRAMS = ("unshare", "nsenter", "mount", "ip", "curl")
 TIMEOUT_S = 240
 
 CLIENT = """

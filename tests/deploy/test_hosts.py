@@ -42,7 +42,7 @@ def test_compose_services_form_a_cluster_that_survives_new_addresses(network: Ne
             machines[name].run("mount", "--bind", str(tmp_path / "deploy" / source), target)
             machines[name].start([*service.get("entrypoint", entrypoint), *service["command"]], tmp_path / name)
         for name in compose["volumes"]:
-            machines[name].run(*probe, "--wait=100")
+            machines[name].run("sh", "-c", 'until "$@"; do sleep 1; done', "wait", *probe)
         network.check_application(machines["node-1"], 6379)
         for machine in machines.values():
             network.remove_machine(machine)
@@ -73,7 +73,7 @@ def test_three_hosts_form_a_cluster_that_survives_a_replacement(network: Network
     network.remove_machine(hosts[0])
     install(host := network.add_machine("a.example"), tmp_path)
     for port in ("7000", "7001"):
-        host.run("python", "/opt/pyredis/healthcheck.py", "ready", port, "--files=/etc/pyredis", "--wait=100")
+        host.run("sh", "-c", find_in_guide(r"curl .*/readyz").replace("7000", port))
     network.check_application(host, 7000)
     assert [len({node["hostname"] for node in shard}) for shard in host.read_shards(7000)] == [2] * 3
     scrape = "import urllib.request as web; print(web.urlopen('http://b.example:27001/metrics').read())"

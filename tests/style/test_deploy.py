@@ -16,7 +16,6 @@ from pyredis_cluster.apply.spec import read_spec
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.native.binding import DISABLED_BY
 
-from tests.support.processes import Certificates, Processes
 from tests.support.requirements import require
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -136,21 +135,3 @@ def test_the_systemd_unit_verifies(tmp_path: Path, source: Path) -> None:
     done = subprocess.run([analyze, "verify", str(unit)], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert str(unit) not in done.stderr
-
-
-@pytest.mark.system
-def test_health_check_fails_cleanly_when_no_node_listens() -> None:
-    closed_port = "1"
-    command = [sys.executable, str(DEPLOY / "healthcheck.py"), "alive", closed_port]
-    done = subprocess.run(command, capture_output=True, check=False)
-    assert done.returncode == 1
-    assert b"Traceback" not in done.stderr
-
-
-def test_health_check_connects_with_tls(processes: Processes, certificates: Certificates) -> None:
-    directives = certificates.directives()
-    processes.node(**directives)
-    command = [sys.executable, str(DEPLOY / "healthcheck.py"), "ready", directives["tls_port"]]
-    for options, status in ((certificates.arguments(), 0), (certificates.arguments()[1:], 2), ([], 1)):
-        done = subprocess.run([*command, *options], capture_output=True, text=True, check=False)
-        assert (done.returncode, "Traceback" in done.stderr) == (status, False), done.stderr

@@ -26,7 +26,6 @@ EXEMPT = {
     r"\w*main\w*\.py .*|server/(process/|signals).*": "It sets up the process around a node.",
     r"native/.*|modules/(sources|builtin/_extras)\.py .*|scripting/engine\.py pathlib\.Path": "It loads code.",
     r"networking/(tls|certificates)\.py (open|pathlib\.Path)": "OpenSSL reads the same files by itself.",
-    r"(networking/fairness|server/metrics/server)\.py trio\..*": "The metrics port shares this with the dashboard.",
     r"sentinel/scripts\.py .*": "It runs the operator's programs.",
     r"modules/builtin/vectors/graph\.py concurrent\..*": "The thread only copies memory inside faiss.",
     r"server/info/sections\.py os\.path\.abspath": "It names the executable.",

@@ -59,15 +59,16 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: metrics, containerPort: 9121}
           startupProbe:
-            tcpSocket: {port: redis}
+            httpGet: {port: metrics, path: /livez}
+            timeoutSeconds: 5
             periodSeconds: 1
             failureThreshold: 300
           readinessProbe:
-            exec: {command: [python, /opt/pyredis/healthcheck.py, ready, "6379", --files=/etc/pyredis]}
+            httpGet: {port: metrics, path: /readyz}
             periodSeconds: 5
             timeoutSeconds: 5
           livenessProbe:
-            exec: {command: [python, /opt/pyredis/healthcheck.py, alive, "6379", --files=/etc/pyredis]}
+            httpGet: {port: metrics, path: /livez}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,8 +24,6 @@ from .test_cli import run
 
 pytestmark = pytest.mark.system
 
-HEALTHCHECK = Path(__file__).parents[3] / "deploy" / "healthcheck.py"
-
 
 def output(*args: object, exit_code: int = 0) -> str:
     """Run a command, check its exit code, and return its output on one line."""
@@ -38,10 +34,6 @@ def output(*args: object, exit_code: int = 0) -> str:
 
 def read(directory: Path) -> Topology:
     return read_topology(LaunchedCluster.load(directory).addresses, Access())
-
-
-def unreadiness(port: int) -> str:
-    return subprocess.run([sys.executable, HEALTHCHECK, "ready", str(port)], capture_output=True, text=True).stderr
 
 
 @contextmanager
@@ -171,7 +163,6 @@ def test_shard_without_an_in_sync_copy_is_diagnosed_and_recovered() -> None:
         primary = cluster.primary_for("key")
         (replica,) = cluster.replicas_of(primary)
         target = ("--cluster", f"127.0.0.1:{replica.port}")
-        assert unreadiness(primary.port) == unreadiness(replica.port) == ""
         replica.freeze()
         primary.call("SET", "key", "value")
         primary.kill()
@@ -199,7 +190,6 @@ def test_primary_that_waits_for_a_lost_replica_is_diagnosed_and_recovered() -> N
         replica.kill()
         primary.restart()
         wait_until(lambda: b"halted" in primary.call("INFO", "cluster"), "the primary has halted")
-        assert unreadiness(primary.port)
         assert f"no leader. Start 127.0.0.1:{replica.port}" in output("check", *target, exit_code=1)
         assert "--allow-data-loss" in output("del-node", *target, replica.port, exit_code=1)
         output("del-node", *target, "--allow-data-loss", replica.port)
