@@ -7,6 +7,8 @@ shift
 # The password goes through standard input, because every user can read a command line. Each byte is escaped.
 password=$(tr -d '\r\n' </etc/pyredis/default.password | od -An -v -tx1 | tr -d '\n' | sed 's/ /\\x/g')
 : "${password:?/etc/pyredis/default.password is empty or missing}"
-exec /opt/pyredis/bin/pyredis-node /opt/pyredis/cluster-node.conf --tls-port "$port" "$@" - <<END
+# install.sh may point this link to another release at any time.
+release=$(readlink -f /opt/pyredis)
+exec "$release/bin/pyredis-node" "$release/cluster-node.conf" --tls-port "$port" "$@" - <<END
 requirepass "$password"
 END

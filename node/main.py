@@ -29,6 +29,7 @@ from .server.process.banner import show_banner
 from .server.process.crash_log import CrashLog
 from .server.process.log_handlers import configure_logging
 from .server.process.open_files import OpenFilesError, watch_open_files
+from .server.process.release import ReleaseCheck
 from .server.process.supervision import Supervision
 from .server.signals import watch_signals
 from .storage.codecs.errors import LoadError
@@ -73,6 +74,7 @@ def _configure_process(server: Server, supervision: Supervision) -> None:
         server.allocated.enable(lambda: 0)
         gc.enable()  # Without data, collections are short.
     server.title.enable()
+    ReleaseCheck().enable()
     server.supervisor = supervision.supervisor
     crash_log = CrashLog(config)
     crash_log.enable()

@@ -23,10 +23,7 @@ END
 
 umask 022
 id pyredis >/dev/null 2>&1 || useradd --system --user-group --home-dir /var/lib/pyredis pyredis
-[ -e /opt/pyredis/bin/pip ] || python3 -m venv /opt/pyredis
-/opt/pyredis/bin/pip install --quiet '.[search,timeseries]'
-install deploy/start-node.sh /opt/pyredis/
-install -m 644 deploy/conf/cluster-node.conf /opt/pyredis/
+deploy/systemd/install-release.sh /opt/pyredis
 
 # With --compare, an unchanged cluster.toml does not become the newest one.
 install -d -m 750 -g pyredis /etc/pyredis

@@ -14,13 +14,14 @@ import pytest
 from tests.style.test_deploy import DEPLOY, ROOT, image_steps, load_yaml
 
 from .machines import NAMESPACE_PROGRAMS, Machine, Network
+from .test_releases import create_checkout
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("bash", "openssl", *NAMESPACE_PROGRAMS)]
 
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Network]:
-    shutil.copytree(DEPLOY, tmp_path / "deploy")
+    create_checkout(tmp_path)
     with Network(tmp_path) as network:
         yield network
 
@@ -53,9 +54,8 @@ def install(host: Machine, checkout: Path) -> None:
     (units := host.root / "etc/systemd/system").mkdir(parents=True)
     (host.root / "etc/passwd").write_text("pyredis:x:0:0:::\n")
     (host.root / "etc/group").write_text("pyredis:x:0:\n")
-    for name in ("pip", "systemctl"):
-        (host.root / "opt/pyredis/bin" / name).symlink_to(shutil.which("echo"))
-    output = host.run("sh", "-c", 'PATH=/opt/pyredis/bin:$PATH "$0/deploy/systemd/install.sh" $1', checkout, host.name)
+    shutil.rmtree(host.root / "opt/pyredis")
+    output = host.run("sh", "-c", 'PATH=$0/bin:$PATH "$0/deploy/systemd/install.sh" $1', checkout, host.name)
     for unit in output.partition("enable --now")[2].split():
         name, at, instance = unit.partition("@")
         (command,) = re.findall(r"ExecStart=(.*)", (units / f"{name}{at}.service").read_text())

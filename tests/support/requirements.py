@@ -51,6 +51,7 @@ _DEBIAN_PACKAGES = {
     "bash": "bash",
     "chromium": "chromium",
     "curl": "curl",
+    "flock": "util-linux",
     "gcc": "gcc",
     "ip": "iproute2",
     "mount": "mount",
