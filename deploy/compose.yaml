@@ -1,5 +1,5 @@
 # Six nodes, and a watcher that makes them into the cluster of deployment/etc/cluster.toml.
-# See docs/guides/deployment.md. This file has never run under Docker Compose.
+# See docs/guides/deployment.md.
 
 name: pyredis-cluster
 

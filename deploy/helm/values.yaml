@@ -2,7 +2,7 @@
 image: ""
 imagePullSecrets: []
 
-# These go into cluster.toml, and change without a restart. There are shards * (1 + replicas) pods, and at least three.
+# These go into cluster.toml. There are shards * (1 + replicas) pods, but at least three, and five in place of four.
 shards: 3
 replicas: 1
 durability: async
@@ -16,7 +16,8 @@ users:
 # Turn it off with Argo CD or `helm template`, which cannot see them and would replace them.
 generateSecrets: true
 
-# What the copies of a shard are spread over: `host` or `zone`. Zones need Kubernetes 1.35.
+# What the cluster survives the loss of: a `host` or a `zone`. Pods stay pending unless there are at least three.
+# Zones need Kubernetes 1.35. For a trial on fewer hosts, use `none`.
 failureDomain: host
 
 # The memory limit must cover `maxmemory` plus the pages that are copied on write during a snapshot.

@@ -62,7 +62,7 @@ class ControlPlane:
             service_account_issuer=self._url,
             service_account_key_file=tls["tls_cert_file"],
             service_account_signing_key_file=tls["tls_key_file"],
-            disable_admission_plugins="StorageObjectInUseProtection",
+            disable_admission_plugins="StorageObjectInUseProtection,TaintNodesByCondition",
             feature_gates="PodTopologyLabelsAdmission=true",  # The default from 1.35 on.
         )
         wait_until(lambda: self._has("/readyz") and self._has(CORE), "the API server is ready", TIMEOUT_S)
@@ -70,9 +70,17 @@ class ControlPlane:
         self._start("kube-controller-manager", kubeconfig="kubeconfig", **options)
         self.call("PATCH", CORE, {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
         for number in range(HOSTS):
-            labels = {"topology.kubernetes.io/zone": f"zone-{number}"}
-            self.call("POST", "/api/v1/nodes", {"metadata": {"name": f"host-{number}", "labels": labels}})
+            self.add_host(f"host-{number}", f"zone-{number}")
         wait_until(lambda: self._has(f"{CORE}/serviceaccounts/default"), "the controllers run", TIMEOUT_S)
+
+    def add_host(self, name: str, zone: str) -> None:
+        labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}
+        status = {"capacity": {"cpu": "64", "memory": "256Gi", "pods": "200"}}
+        self.call("POST", "/api/v1/nodes", {"metadata": {"name": name, "labels": labels}, "status": status})
+
+    def start_scheduler(self) -> None:
+        """Start the real scheduler, for a test without a `Kubelet`. It cannot place pods that claim a volume."""
+        self._start("kube-scheduler", kubeconfig="kubeconfig", leader_elect="false", secure_port="0")
 
     def _start(self, program: str, **options: str) -> None:
         command = [self._programs / program, *(f"--{key.replace('_', '-')}={value}" for key, value in options.items())]
@@ -107,11 +115,12 @@ class ControlPlane:
         data = (self.get(f"{CORE}/{kind.lower()}s/{name}") or {}).get("data", {})
         return {key: b64decode(value).decode() if kind == "secret" else value for key, value in data.items()}
 
-    def helm(self, *arguments: str, error: str = "") -> None:
+    def helm(self, *arguments: str, error: str = "") -> str:
         """Run Helm, which must succeed, or else report `error`."""
         command = [self._programs / "helm", "--kubeconfig=kubeconfig", f"--timeout={TIMEOUT_S}s", *arguments]
         result = subprocess.run(command, cwd=self._directory, capture_output=True, text=True, check=False)
         assert (bool(result.returncode), error in result.stderr) == (bool(error), True), result.stderr
+        return result.stdout
 
 
 class Container:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import itertools
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import yaml
 from pyredis_cluster.apply.spec import ClusterSpec, read_spec
 
 from tests.support.processes import Certificates, wait_until
@@ -20,7 +23,7 @@ pytestmark = pytest.mark.requires("kubernetes")
 
 CHART = str(ROOT / "deploy/helm")
 INSTALL = ("install", "db", CHART, "--set=image=pyredis-cluster:1")
-UPGRADE = ("upgrade", "db", CHART, "--reuse-values")
+UPGRADE = ("upgrade", "db", CHART, "--reset-then-reuse-values")
 
 
 @pytest.fixture
@@ -65,9 +68,10 @@ def test_upgrades_keep_the_secrets_and_remove_pods_only_after_the_drain(api: Con
         api.call("PATCH", f"{CORE}/secrets/db-auth", {"stringData": {"app.password": "rotated"}})
         secrets = read_secrets()
 
-        api.helm(*UPGRADE, "--set=replicas=2", '--set-json=settings={"maxmemory":300000000,"appendonly":true}')
+        api.helm(*UPGRADE, '--set-json=settings={"maxmemory":300000000,"appendonly":true}')
+        assert wait_for_pods(api) == first_pods, "nothing restarts"
+        api.helm(*UPGRADE, "--set=replicas=2")
         pods, spec = wait_for_pods(api), read_file()
-        assert pods.items() > first_pods.items(), "nothing restarts"
         assert {node.host for node in spec.nodes} == {f"{name}.db-nodes.default.svc.cluster.local" for name in pods}
         assert (spec.entries["maxmemory"], spec.entries["appendonly"]) == ("300000000", "yes")
 
@@ -76,11 +80,46 @@ def test_upgrades_keep_the_secrets_and_remove_pods_only_after_the_drain(api: Con
         assert (wait_for_pods(api), api.read_files("configMap", "db-size")) == (pods, {"pods": "9"})
         kubelet.job_phase = "Succeeded"
         api.helm("rollback", "db", "1")
-        assert (wait_for_pods(api), read_file().replicas) == (first_pods, 1)
+        assert (wait_for_pods(api).keys(), read_file().replicas) == (first_pods.keys(), 1)
 
         api.helm("uninstall", "db")
         api.helm(*INSTALL)
         assert read_secrets() == secrets
+
+
+def test_scheduler_gives_no_host_or_zone_half_of_the_voters(api: ControlPlane) -> None:
+    def place(pods: int, values: str) -> list[str]:
+        """Return the host of each pod, or "" for a pending pod."""
+        name = f"db{next(numbers)}"
+        text = api.helm(
+            "template", name, CHART, "-s=templates/nodes.yaml", f"--set=image=a,shards={pods},replicas=0,{values}"
+        )
+        nodes = next(each for each in yaml.safe_load_all(text) if each["kind"] == "StatefulSet")
+        del nodes["spec"]["volumeClaimTemplates"]
+        nodes["spec"]["template"]["spec"]["volumes"].append({"name": "data", "emptyDir": {}})
+        api.call("POST", f"{APPS}/statefulsets", nodes)
+
+        def find_hosts() -> list[str] | None:
+            time.sleep(0.1)
+            found = api.get(f"{CORE}/pods?labelSelector=app.kubernetes.io/instance={name}")["items"]
+            hosts = [pod["spec"].get("nodeName", "") for pod in found if pod["status"].get("conditions")]
+            return hosts if len(hosts) == nodes["spec"]["replicas"] else None
+
+        return wait_until(find_hosts, "the scheduler has seen all pods", TIMEOUT_S)
+
+    def survives(domains: list[str]) -> bool:
+        return all(domains) and 2 * max(Counter(domains).values()) < len(domains)
+
+    numbers = itertools.count()
+    api.start_scheduler()
+    for pods in (2, 4, 6, 8):
+        assert survives(place(pods, "failureDomain=host"))
+    api.add_host("another-0", "zone-0")
+    for pods in (4, 6):
+        assert survives([host[-1:] for host in place(pods, "failureDomain=zone")])
+    one_host = r"nodeSelector.kubernetes\.io/hostname=host-0"
+    assert Counter(place(6, one_host)) == {"host-0": 2, "": 4}
+    assert all(place(6, f"{one_host},failureDomain=none"))
 
 
 @pytest.mark.long

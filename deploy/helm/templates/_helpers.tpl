@@ -1,6 +1,7 @@
-{{/* A failover needs three voters, so a smaller cluster gets spares. */}}
+{{/* A failover needs three voters. Of four voters on three hosts, one host would have half. Spares fill the gap. */}}
 {{- define "pyredis.podCount" -}}
-{{ max 3 (mul .Values.shards (add1 .Values.replicas)) }}
+{{- $count := max 3 (mul .Values.shards (add1 .Values.replicas)) -}}
+{{ ternary 5 $count (eq $count 4) }}
 {{- end }}
 
 {{- define "pyredis.nodeDomain" -}}

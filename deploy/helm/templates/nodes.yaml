@@ -26,6 +26,15 @@ spec:
         {{- if $hasZones }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {{ $labels }}}
+        {{- end }}
+        {{- if ne .Values.failureDomain "none" }}
+        # No host or zone gets half of the voters. With fewer than minDomains domains, maxSkew is a plain limit for each.
+        # A required even spread would instead keep a pod from returning to its volume after a host is added or lost.
+        - topologyKey: {{ ternary "topology.kubernetes.io/zone" "kubernetes.io/hostname" $hasZones }}
+          maxSkew: {{ div (sub (include "pyredis.podCount" .) 1) 2 }}
+          minDomains: 1000000
           whenUnsatisfiable: DoNotSchedule
           labelSelector: {matchLabels: {{ $labels }}}
         {{- end }}
