@@ -325,9 +325,9 @@ EXTENSIONS: tuple[Directive, ...] = (
     Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
     Bool("cluster-ignore-catalog-users", False, IMMUTABLE | HIDDEN),
     # Notes that `pyredis-cluster apply` keeps in the catalog.
+    String("cluster-spec", "", HIDDEN),
     String("cluster-apply-receipt", "", HIDDEN),
     Bool("cluster-rebalancing", False, HIDDEN),
-    Int("cluster-desired-replicas", 0, 0, INT_MAX, HIDDEN),
     Bool("cluster-witness", False, IMMUTABLE | HIDDEN),
 )
 """The directives that are specific to this server."""

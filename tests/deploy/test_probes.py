@@ -98,10 +98,11 @@ def test_wiped_node_is_ready_only_once_its_old_id_is_gone(processes: Processes) 
 
 @pytest.mark.parametrize("durability", ["async", "sync"])
 def test_spare_is_ready_only_while_no_shard_needs_it(processes: Processes, durability: str) -> None:
-    options = {"cluster_enabled": "yes", "cluster_durability": durability, "cluster_desired_replicas": "1"}
+    options = {"cluster_enabled": "yes", "cluster_durability": durability}
     primary, replica, spare = (start(processes, **options) for _ in range(3))
     primary.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     for node in (replica, spare):
+        node.call("CONFIG", "SET", "cluster-spec", '{"replicas": 1}')
         primary.call("CLUSTER", "MEET", "127.0.0.1", node.port)
         wait_for(node, "empty, while a shard lacks a replica")
     replica.call("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID"))

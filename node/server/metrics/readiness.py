@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 
 from pyredis_cluster.gossip.model.member import ClusterNode
@@ -51,9 +52,17 @@ def _find_missing_role(server: DataNode) -> str | None:
         return None
     # 1. A replica loses its volume. 2. It joins again, and counts as ready. 3. A rollout stops the shard's only copy.
     replicas = Counter(member.primary_id for member in describe_members(server).values() if member.is_up)
-    if any(replicas[owner] < server.config.cluster_desired_replicas for owner in owners):
+    if min(replicas[owner] for owner in owners) < _parse_desired_replicas(server.config.cluster_spec):
         return "empty, while a shard lacks a replica"
     return None
+
+
+def _parse_desired_replicas(spec: str) -> int:
+    """Return the replicas per shard that `apply` has stored, or 0 if it does not manage the cluster."""
+    try:
+        return int(json.loads(spec)["replicas"])
+    except (ValueError, KeyError, TypeError):
+        return 0
 
 
 def _endpoint_of(node: ClusterNode) -> tuple[str, int, int]:
