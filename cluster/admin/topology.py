@@ -6,10 +6,11 @@ A node's own report is authoritative. What other nodes say about it is used only
 from __future__ import annotations
 
 import re
+import socket
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
 from typing import TypeVar
@@ -604,24 +605,65 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         and "handshake" not in view.flags
     }
     found: list[Member] = []
-    for result in in_parallel(lambda view: _try_read(view, access, topology.cluster_id), list(unknown.values())):
-        if isinstance(result, Member):
+    seed = next(iter(topology.members.values()))
+    prefers_name = any(view.address and view.address.hostname for view in unknown.values()) and _is_behind_nat(seed)
+    for result in in_parallel(lambda view: _try_read(view, access, prefers_name=prefers_name), list(unknown.values())):
+        if isinstance(result, Member) and result.is_outside(topology.cluster_id):
+            result.connection.close()
+            topology.unreachable[result.node_id] = UnreachableNode(unknown[result.node_id], "it is in another cluster")
+        elif isinstance(result, Member):
             found.append(result)
         else:
             topology.unreachable[result.view.node_id] = result
     return found
 
 
-def _try_read(view: NodeView, access: Access, cluster_id: str) -> Member | UnreachableNode:
+def _is_behind_nat(member: Member) -> bool:
+    """Return whether a node has answered at another IP address than the one that it announces."""
+    try:
+        return member.connection.peer_ip() != member.location.host
+    except OperatorError:
+        return False
+
+
+def _list_routes(address: Address, *, prefers_name: bool) -> Iterator[Address]:
+    """Yield the ways to a node: its IP address and its host name. The order only saves timeouts."""
+    if not prefers_name:
+        yield address
+    if address.hostname and _has_other_ip(address):
+        yield replace(address, is_reached_by_name=True)
+    if prefers_name:
+        yield address
+
+
+def _has_other_ip(address: Address) -> bool:
+    """Return whether a node's host name resolves, and not only to its announced IP address."""
+    try:
+        return any(each[4][0] != address.host for each in socket.getaddrinfo(address.hostname, address.port))
+    except (OSError, UnicodeError):
+        return False
+
+
+def _try_read(view: NodeView, access: Access, *, prefers_name: bool) -> Member | UnreachableNode:
     if view.address is None:
         return UnreachableNode(view, "its address is unknown")
-    connection = AdminConnection(view.address, access)
+    reasons = []
+    for address in _list_routes(view.address, prefers_name=prefers_name):
+        result = _try_read_at(address, view, access)
+        if isinstance(result, Member):
+            return result
+        reasons.append(result.reason)
+    return UnreachableNode(view, "; ".join(dict.fromkeys(reasons)))
+
+
+def _try_read_at(address: Address, view: NodeView, access: Access) -> Member | UnreachableNode:
+    connection = AdminConnection(address, access)
     try:
         member = read_member(connection)
     except OperatorError as error:
         connection.close()
         return UnreachableNode(view, str(error))
-    if member.node_id == view.node_id and not member.is_outside(cluster_id):
+    if member.node_id == view.node_id:
         return member
     connection.close()
     return UnreachableNode(view, f"a different node is listening on {view.address}")

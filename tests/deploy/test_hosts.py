@@ -14,13 +14,14 @@ import pytest
 from tests.style.test_deploy import DEPLOY, ROOT, image_steps, load_yaml
 
 from .machines import NAMESPACE_PROGRAMS, Machine, Network
+from .test_releases import create_checkout
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("bash", "openssl", *NAMESPACE_PROGRAMS)]
 
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Network]:
-    shutil.copytree(DEPLOY, tmp_path / "deploy")
+    create_checkout(tmp_path)
     with Network(tmp_path) as network:
         yield network
 
@@ -42,7 +43,7 @@ def test_compose_services_form_a_cluster_that_survives_new_addresses(network: Ne
             machines[name].run("mount", "--bind", str(tmp_path / "deploy" / source), target)
             machines[name].start([*service.get("entrypoint", entrypoint), *service["command"]], tmp_path / name)
         for name in compose["volumes"]:
-            machines[name].run(*probe, "--wait=100")
+            machines[name].run("sh", "-c", 'until "$@"; do sleep 1; done', "wait", *probe)
         network.check_application(machines["node-1"], 6379)
         for machine in machines.values():
             network.remove_machine(machine)
@@ -53,9 +54,8 @@ def install(host: Machine, checkout: Path) -> None:
     (units := host.root / "etc/systemd/system").mkdir(parents=True)
     (host.root / "etc/passwd").write_text("pyredis:x:0:0:::\n")
     (host.root / "etc/group").write_text("pyredis:x:0:\n")
-    for name in ("pip", "systemctl"):
-        (host.root / "opt/pyredis/bin" / name).symlink_to(shutil.which("echo"))
-    output = host.run("sh", "-c", 'PATH=/opt/pyredis/bin:$PATH "$0/deploy/systemd/install.sh" $1', checkout, host.name)
+    shutil.rmtree(host.root / "opt/pyredis")
+    output = host.run("sh", "-c", 'PATH=$0/bin:$PATH "$0/deploy/systemd/install.sh" $1', checkout, host.name)
     for unit in output.partition("enable --now")[2].split():
         name, at, instance = unit.partition("@")
         (command,) = re.findall(r"ExecStart=(.*)", (units / f"{name}{at}.service").read_text())
@@ -73,7 +73,7 @@ def test_three_hosts_form_a_cluster_that_survives_a_replacement(network: Network
     network.remove_machine(hosts[0])
     install(host := network.add_machine("a.example"), tmp_path)
     for port in ("7000", "7001"):
-        host.run("python", "/opt/pyredis/healthcheck.py", "ready", port, "--files=/etc/pyredis", "--wait=100")
+        host.run("sh", "-c", find_in_guide(r"curl .*/readyz").replace("7000", port))
     network.check_application(host, 7000)
     assert [len({node["hostname"] for node in shard}) for shard in host.read_shards(7000)] == [2] * 3
     scrape = "import urllib.request as web; print(web.urlopen('http://b.example:27001/metrics').read())"

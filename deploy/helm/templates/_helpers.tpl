@@ -1,6 +1,7 @@
-{{/* A failover needs three voters, so a smaller cluster gets spares. */}}
+{{/* A failover needs three voters. Of four voters on three hosts, one host would have half. Spares fill the gap. */}}
 {{- define "pyredis.podCount" -}}
-{{ max 3 (mul .Values.shards (add1 .Values.replicas)) }}
+{{- $count := max 3 (mul .Values.shards (add1 .Values.replicas)) -}}
+{{ ternary 5 $count (eq $count 4) }}
 {{- end }}
 
 {{- define "pyredis.nodeDomain" -}}
@@ -19,6 +20,8 @@ exec pyredis-cluster apply /etc/pyredis/cluster.toml --tls --cacert /etc/pyredis
 {{- define "pyredis.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
+# As process 1, the shell and Python would ignore a SIGTERM while they start.
+shareProcessNamespace: true
 imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
