@@ -11,7 +11,7 @@ import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -65,6 +65,9 @@ class Manifest:
     """Why the catalog was left out."""
     key_counts: tuple[int, ...] = ()
     """The number of keys in each shard. The backups of 0.3.0 do not have it."""
+    cluster_id: str = ""
+    """Like `cluster_name`, it is empty if the source had none."""
+    cluster_name: str = ""
 
     def render(self) -> str:
         """Return the text of manifest.json."""
@@ -89,7 +92,10 @@ def read_manifest(directory: Location) -> Manifest:
         catalog = ShardFile(**{**fields["catalog"], "slots": ()}) if fields["catalog"] else None
         sequence, catalog_error = int(fields["sequence"]), fields["catalog_error"]
         key_counts = tuple(map(int, fields.get("key_counts", ())))
-        return Manifest(float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error, key_counts)
+        manifest = Manifest(
+            float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error, key_counts
+        )
+        return replace(manifest, cluster_id=fields.get("cluster_id", ""), cluster_name=fields.get("cluster_name", ""))
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -102,12 +108,17 @@ def list_backups(directory: Location) -> list[Location]:
 
 
 def _read_sequence(backup: Location) -> int:
+    return manifest.sequence if (manifest := try_read_manifest(backup)) else 0
+
+
+def try_read_manifest(backup: Location) -> Manifest | None:
+    """Return a backup's manifest, or None if it is damaged."""
     try:
-        return read_manifest(backup).sequence
+        return read_manifest(backup)
     except S3Error:
         raise  # Otherwise --keep could take the newest backup for the oldest.
     except OperatorError:
-        return 0
+        return None
 
 
 ProgressCallback = Callable[[int, int], None]
@@ -145,6 +156,7 @@ def take_backup(
             catalog = _save_catalog(primaries, writer)
             counts = tuple(primary.key_count for primary in primaries)
             manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence, *catalog, counts)
+            manifest = replace(manifest, cluster_id=primaries[0].cluster_id, cluster_name=primaries[0].cluster_name)
             writer.commit(manifest.render().encode())
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error

@@ -11,7 +11,7 @@ import itertools
 import json
 import secrets
 from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 
 import msgpack
@@ -26,11 +26,12 @@ from ..admin.catalog import LOGIN_ENTRIES
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
 from ..admin.evictions import require_no_evictions
+from ..admin.losses import Loss, Risk
 from ..admin.plan import Address
-from ..admin.topology import Member
+from ..admin.topology import Member, Topology
 from ..admin.values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 from ..errors import NodeRefused, OperatorError
-from .create import ShardFile, list_backups, read_manifest
+from .create import Manifest, ShardFile, list_backups, read_manifest, try_read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
 from .storage import MANIFEST, Location, is_backup
@@ -49,7 +50,19 @@ def newest_backup(directory: Location) -> Location:
     if not inside:
         raise OperatorError(f"{directory} contains no backup")
     read_manifest(max(inside, key=str))  # If that is damaged, it may have been the newest.
+    newest = {each.cluster_id: (path, each) for path in inside if (each := try_read_manifest(path)) and each.cluster_id}
+    if len(newest) > 1:
+        choices = ", ".join(f"{path} ({each.cluster_name or each.cluster_id})" for path, each in newest.values())
+        raise OperatorError(f"{directory} has backups of several clusters. Name one. The newest of each are: {choices}")
     return inside[-1]
+
+
+def list_overwrite_losses(manifest: Manifest, topology: Topology) -> Iterator[Loss]:
+    """Yield a loss if a cluster has keys, and a backup is of another cluster. One that was rebuilt keeps its name."""
+    for node in (each for each in topology.primaries if each.key_count and each.is_outside(manifest.cluster_id)):
+        if (source := manifest.cluster_name or manifest.cluster_id) != (target := node.cluster_name or node.cluster_id):
+            overwrite = f"this backup of the cluster '{source}' would overwrite keys of the cluster '{target}'"
+            yield Loss(Risk.DATA, overwrite, "Check the address")
 
 
 def check_files(directory: Location, shards: Sequence[ShardFile]) -> None:

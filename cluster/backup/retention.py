@@ -8,23 +8,25 @@ from collections.abc import Collection
 from pyredis_cluster.gossip.model.slot_set import range_mask
 
 from ..admin.losses import Loss, Risk, require_allowed
-from ..errors import OperatorError
-from .create import Manifest, list_backups, read_manifest
-from .s3 import S3Error
+from .create import Manifest, list_backups, try_read_manifest
 from .storage import Location, delete_backup
 
 
-def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = ()) -> None:
+def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *, cluster_id: str = "") -> None:
     """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered.
+
+    The backups of other clusters than `cluster_id` neither count nor are deleted.
 
     Raises:
         LossRefused: If an old backup stays because no later one can replace it. The other old backups are deleted.
     """
-    found = [path for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)]
-    kept = [*filter(None, map(_try_read_manifest, found[-keep:]))]
+    manifests = [
+        (path, try_read_manifest(path)) for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)
+    ]
+    found = [(path, each) for path, each in manifests if each is None or each.cluster_id in ("", cluster_id)]
+    kept = [each for _, each in found[-keep:] if each]
     reasons = []
-    for path in reversed(found[:-keep]):
-        old = _try_read_manifest(path)
+    for path, old in reversed(found[:-keep]):
         if Risk.BACKUP in allowed or (old and any(_can_replace(new, old) for new in kept)):
             delete_backup(path)
         elif old:
@@ -34,15 +36,6 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = ()) -
             reasons.append(f"{path} was kept, because its manifest cannot be read")
     if reasons:
         require_allowed([Loss(Risk.BACKUP, "; ".join(reasons), "Restore or delete what was kept")], allowed)
-
-
-def _try_read_manifest(backup: Location) -> Manifest | None:
-    try:
-        return read_manifest(backup)
-    except S3Error:
-        raise
-    except OperatorError:
-        return None
 
 
 def _can_replace(new: Manifest, old: Manifest) -> bool:

@@ -16,10 +16,10 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColum
 
 from ..._util.terminal import counted
 from ...admin.catalog import change_catalog
-from ...admin.losses import Risk
+from ...admin.losses import Risk, require_allowed
 from ...admin.topology import read_topology
 from ...backup.create import read_manifest, take_backup
-from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
+from ...backup.restore import ProgressCallback, list_overwrite_losses, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
 from ...backup.retention import delete_old
 from ...backup.s3 import SCHEME, S3Path
@@ -89,7 +89,7 @@ def backup(
                 target.local.reload()  # Its nodes may have been restarted.
             _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
             if keep is not None:
-                delete_old(path, keep, allowed)
+                delete_old(path, keep, allowed, cluster_id=target.identity.cluster_id)
         except OperatorError as error:
             operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red", markup=False, soft_wrap=True)
         due = max(due + period_s, time.monotonic())
@@ -130,8 +130,17 @@ def _record_backup(target: Target, started_s: float) -> None:
 @click.option("--replace", is_flag=True, help="Overwrite existing keys. Other keys are kept.")
 @click.option("--users", is_flag=True, help="Also replace the users and passwords with the backup's.")
 @click.option("--settings", is_flag=True, help="Also apply the backup's other settings.")
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_target
-def restore(operator: Operator, target: Target, path: Location, replace: bool, users: bool, settings: bool) -> None:
+def restore(
+    operator: Operator,
+    target: Target,
+    path: Location,
+    replace: bool,
+    users: bool,
+    settings: bool,
+    allowed: frozenset[Risk],
+) -> None:
     """Restore a backup. The cluster may have a different number of shards.
 
     DIRECTORY may be s3://BUCKET/PREFIX. If it holds several backups, the newest is used.
@@ -139,7 +148,11 @@ def restore(operator: Operator, target: Target, path: Location, replace: bool, u
     chosen = newest_backup(path)
     values = read_saved_entries(chosen, users=True) if users else {}
     values |= read_saved_entries(chosen, users=False) if settings else {}
-    size = sum(shard.bytes for shard in read_manifest(chosen).shards)
+    manifest = read_manifest(chosen)
+    if replace:
+        with target.read(allow_standalone=True) as topology:
+            require_allowed(list_overwrite_losses(manifest, topology), allowed)
+    size = sum(shard.bytes for shard in manifest.shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
         warnings = restore_backup(
             target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress
@@ -147,7 +160,7 @@ def restore(operator: Operator, target: Target, path: Location, replace: bool, u
     for warning in warnings:
         operator.console.print(warning, style="yellow", markup=False)
     if values:  # Last, because it may change our own password.
-        change_values(operator, target, values)
+        change_values(operator, target, values, allowed)
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import time
 from contextlib import suppress
@@ -11,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 from pyredis_cluster.admin.losses import LossRefused
 from pyredis_cluster.admin.plan import allocate_slots
-from pyredis_cluster.backup.create import Manifest, ShardFile, list_backups
+from pyredis_cluster.backup.create import Manifest, ShardFile, list_backups, read_manifest
 from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.backup.storage import is_backup, open_writer
 from pyredis_cluster.errors import OperatorError
@@ -86,3 +87,24 @@ def test_last_backup_before_a_loss_is_kept(
         with suppress(LossRefused):
             delete_old(tmp_path, 1)
     assert [path.name for path in list_backups(tmp_path)] == [f"{number}Z" for number in kept]
+
+
+def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Processes, tmp_path: Path) -> None:
+    root, nodes = tmp_path / "backups", {name: processes.node(cluster_enabled="yes") for name in ("shop", "staging")}
+    for name, node in nodes.items():
+        succeed("create", f"127.0.0.1:{node.port}", "--replicas", 0)
+        assert re.search(rb"cluster_id:\w{16}", node.call("INFO", "cluster"))
+        node.call("CATALOG", "SET", "cluster-name", name)
+        node.call("SET", "k", name)
+    for number, name in enumerate(["shop", "shop", "staging", "staging"]):
+        succeed("backup", root / f"{number}Z", "--cluster", nodes[name].port)
+    delete_old(root, 1, cluster_id=read_manifest(root / "3Z").cluster_id)
+    assert [path.name for path in list_backups(root)] == ["0Z", "1Z", "3Z"]
+
+    restore = "restore", "--replace", "--cluster", nodes["shop"].port
+    assert "several clusters" in run(*restore, root).output
+    assert "--allow-data-loss" in run(*restore, root / "3Z").output
+    assert nodes["shop"].call("GET", "k") == b"shop"
+    succeed(*restore, root / "1Z")
+    succeed(*restore, root / "3Z", "--allow-data-loss")
+    assert nodes["shop"].call("GET", "k") == b"staging"
