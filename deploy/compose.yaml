@@ -1,4 +1,4 @@
-# Six nodes, and a watcher that makes them into the cluster of deployment/etc/cluster.toml.
+# Six nodes, and a watcher that repairs their cluster once `apply --create` has formed it.
 # See docs/guides/deployment.md.
 
 name: pyredis-cluster

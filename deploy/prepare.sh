@@ -21,6 +21,7 @@ mkdir -p deployment/etc
 cd deployment/etc
 
 [ -e cluster.toml ] || cat >cluster.toml <<END
+name = "cluster-$(openssl rand -hex 4)"
 shards = $(($# / 2))
 replicas = 1
 nodes = [${nodes#, }]

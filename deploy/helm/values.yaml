@@ -12,6 +12,10 @@ settings:
 users:
   app: "~* &* +@all -@admin -@dangerous +info"
 
+# Whether `helm install` forms a cluster from empty volumes.
+# Argo CD takes every sync for an installation, so turn it off there after the first sync.
+create: true
+
 # Whether `helm install` creates the Secrets RELEASE-auth and RELEASE-tls if they are missing.
 # Turn it off with Argo CD or `helm template`, which cannot see them and would replace them.
 generateSecrets: true

@@ -25,9 +25,8 @@ umask 022
 id pyredis >/dev/null 2>&1 || useradd --system --user-group --home-dir /var/lib/pyredis pyredis
 deploy/systemd/install-release.sh /opt/pyredis
 
-# With --compare, an unchanged cluster.toml does not become the newest one.
 install -d -m 750 -g pyredis /etc/pyredis
-install --compare -m 640 -g pyredis deployment/etc/* /etc/pyredis/
+install -m 640 -g pyredis deployment/etc/* /etc/pyredis/
 [ -e /etc/pyredis/host.conf ] || cat >/etc/pyredis/host.conf <<END
 cluster-announce-hostname $host
 availability-zone "${2:-}"

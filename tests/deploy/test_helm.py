@@ -18,6 +18,7 @@ from tests.support.requirements import ROOT
 
 from .kubernetes import APPS, CORE, ControlPlane, Kubelet
 from .machines import NAMESPACE_PROGRAMS, TIMEOUT_S, Network
+from .test_hosts import find_in_guide
 
 pytestmark = pytest.mark.requires("kubernetes")
 
@@ -148,7 +149,16 @@ def test_data_and_redundancy_survive_the_life_of_a_release(api: ControlPlane, tm
 
         # New passwords, and then a lost volume.
         passwords = {"default.password": "a\"b\\c$d'#é", "app.password": "rotated"}
+        old_password = api.read_files("secret", "db-auth")["default.password"]
         api.call("PATCH", f"{CORE}/secrets/db-auth", {"stringData": passwords})
+        watcher = next(each.machine for name, each in [*kubelet.containers.items()] if name.startswith("db-watch"))
+        files = watcher.root / "etc/pyredis"
+        wait_until(
+            lambda: all((files / name).read_text() == passwords[name] for name in passwords),
+            "it has the Secret",
+            TIMEOUT_S,
+        )
+        watcher.run(*find_in_guide(r"db-watch -- (.*)").split(), "--yes", f"--password={old_password}")
         api.call("DELETE", f"{CORE}/persistentvolumeclaims/data-db-0")
         api.call("DELETE", f"{CORE}/pods/db-0")
         check(2, 1)

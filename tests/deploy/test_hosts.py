@@ -35,13 +35,15 @@ def test_compose_services_form_a_cluster_that_survives_new_addresses(network: Ne
     (compose,) = load_yaml(DEPLOY / "compose.yaml")
     entrypoint = json.loads(*image_steps("ENTRYPOINT"))
     probe = json.loads(image_steps("HEALTHCHECK")[0].partition("CMD")[2])
-    for _ in range(2):
+    for is_new in (True, False):
         machines = {name: network.add_machine(name) for name in compose["services"]}
         for name, service in compose["services"].items():
             source, target, _ = service["volumes"][0].split(":")
             machines[name].load_image()
             machines[name].run("mount", "--bind", str(tmp_path / "deploy" / source), target)
             machines[name].start([*service.get("entrypoint", entrypoint), *service["command"]], tmp_path / name)
+        if is_new:
+            machines["apply"].run(*find_in_guide(r"exec apply (pyredis-cluster .*)").split())
         for name in compose["volumes"]:
             machines[name].run("sh", "-c", 'until "$@"; do sleep 1; done', "wait", *probe)
         network.check_application(machines["node-1"], 6379)

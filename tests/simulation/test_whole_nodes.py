@@ -56,6 +56,14 @@ def test_planner_converges_under_faults(seeds: str) -> None:
     assert re.search(r" [1-9]\d* apply", simulate(seeds, "--fault", "apply", "--fault", "lose-volume"))
 
 
+@pytest.mark.parametrize(
+    "seeds", [pytest.param("10", marks=pytest.mark.system), pytest.param("0-99", marks=pytest.mark.long)]
+)
+def test_mistakes_with_apply_lose_nothing(seeds: str) -> None:
+    slips = "wrong-unit", "wrong-address", "file-of-another-cluster", "rival-files"
+    assert "[apply refuses" in simulate(seeds, "--timeline", *(f"--fault={name}" for name in slips))
+
+
 @pytest.mark.long
 def test_seeds_reach_every_write_command_and_rare_path() -> None:
     assert "Never reached: nothing\n" in simulate("0-399")

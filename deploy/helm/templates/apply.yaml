@@ -1,7 +1,6 @@
 {{- $name := .Release.Name }}
 {{- $pods := include "pyredis.podCount" . | int }}
-# The file is a hook, so that it changes before the drain. A watcher with the previous one would stay idle after a
-# failed drain. If it restarted, its copy would be the newest, and it would refill the pods that are about to go.
+# The file is a hook, so that it changes before the drain.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,6 +8,7 @@ metadata:
   annotations: {helm.sh/hook: "pre-install,pre-upgrade,pre-rollback", helm.sh/hook-weight: "-1"}
 data:
   cluster.toml: |
+    name = "{{ $name }}.{{ .Release.Namespace }}"
     shards = {{ .Values.shards }}
     replicas = {{ .Values.replicas }}
     durability = {{ quote .Values.durability }}
@@ -57,8 +57,28 @@ spec:
           env:
             - name: CURRENT_PODS
               valueFrom: {configMapKeyRef: {name: {{ $name }}-size, key: pods, optional: true}}
+{{- if .Values.create }}
 ---
-# Makes Helm wait until the cluster matches the file, and fail if the file is rejected.
+# Only an installation forms a cluster. An upgrade that finds only empty volumes fails.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-create
+  annotations:
+    helm.sh/hook: post-install
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      {{- include "pyredis.applyPod" . | nindent 6 }}
+          args:
+            - {{ include "pyredis.apply" . }} --create --yes --wait 600
+{{- end }}
+---
+# Stores the file as the desired state. Helm waits until the cluster matches it, and fails if it is rejected.
 apiVersion: batch/v1
 kind: Job
 metadata:
