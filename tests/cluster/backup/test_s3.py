@@ -148,7 +148,7 @@ def test_failed_request_never_costs_the_newest_backup(bucket: S3Path, cluster: L
     old, new = bucket / "kept/2Z", bucket / "kept/1Z"
     for backup in (old, new):
         command("backup", cluster, backup)
-    for number in range(4):
+    for number in range(6):
         with pytest.MonkeyPatch.context() as patch, pytest.raises(S3Error):
             fail_requests(patch, number, number)
             delete_old(new.parent, 1)

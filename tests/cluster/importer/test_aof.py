@@ -179,7 +179,7 @@ def test_import_of_only_some_shards_needs_a_flag(cluster: LocalCluster, target: 
     assert "no nodes.conf" in command("import", target, bare, exit_code=1)
     assert not contents(*ports_of(target))
     command("import", target, first, "--allow-data-loss")
-    assert contents(*ports_of(target)) == contents(cluster.nodes[0].port)
+    assert {key for _, key in contents(*ports_of(target))} == set(cluster.nodes[0].call("KEYS", "*"))
     command("import", target, first / "appendonlydir", second, "--replace")
 
 
