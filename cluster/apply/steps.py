@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from .._util.terminal import counted
@@ -14,7 +15,7 @@ from ..admin.durability import Durability
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
-from ..errors import ClusterUnready, OperatorError
+from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.migrate_slots import list_jobs
 from ..resharding.reshard import Resharder, plan_goals
 from .observe import Observation
@@ -92,7 +93,8 @@ class AssignSlots(Step):
     def run(self, cluster: Observation) -> None:
         if not cluster.state.owners:
             membership.prepare_founders([*cluster.nodes.values()])
-            _create_catalog(cluster)
+            with suppress(NodeRefused):  # CONFIG may be forbidden. The first change then makes the ID.
+                _create_catalog(cluster)
         for node, bounds in self.ranges:
             cluster.nodes[node.id].connection.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
 
