@@ -87,7 +87,8 @@ def require_no_served_slots(core: ClusterCore, node_id: str, now_ms: float) -> N
     node = core.nodes.get(node_id)
     if node is None or node in (core.myself, core.my_primary()) or core.config.allow_data_loss:
         return
-    if node.owned and not (node.failed or node.suspected):
+    # In sync mode, `forget` rejects every owner.
+    if node.owned and not (node.failed or node.suspected or core.durability.is_sync):
         raise AnswerPending(
             f"Node {node.id} is serving slots, and FORGET would remove it from the whole cluster. "
             "Move its slots first, or use CONFIG SET cluster-allow-data-loss yes"

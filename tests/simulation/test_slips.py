@@ -53,7 +53,7 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
             promote()
         else:
             patch.setattr(AdminConnection, "call", call_late)
-        with pytest.raises(OperatorError, match="slots"):
+        with pytest.raises(OperatorError, match=r"slots|only copy"):
             forget_node(topology, replica.core.myself.id)
     settle(world)
     assert all(node.core.health.ok and len(node.core.nodes) == 4 for node in world.nodes)

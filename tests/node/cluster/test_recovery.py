@@ -384,7 +384,7 @@ def test_tools_keep_the_imported_keys_of_a_shard_without_slots(processes: Simula
     replica.kill()
     target.kill()
     replica.start()
-    assert "Nothing was changed" in run_tool(source, "del-node", str(replica.port))
-    assert "Nothing was changed" in run_tool(source, "fix", "--yes", "--with-unreachable-primaries")
+    assert "--allow-data-loss" in run_tool(source, "del-node", str(replica.port))
+    assert "--allow-data-loss" in run_tool(source, "fix", "--yes", "--with-unreachable-primaries")
     follow_remedy(source)
     assert is_primary(replica) and replica.call("DBSIZE") == 1
