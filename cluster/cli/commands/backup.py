@@ -16,15 +16,17 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColum
 
 from ..._util.terminal import counted
 from ...admin.catalog import change_catalog
+from ...admin.losses import Risk, require_allowed
 from ...admin.topology import read_topology
-from ...backup.create import list_backups, read_manifest, take_backup
-from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
+from ...backup.create import read_manifest, take_backup
+from ...backup.restore import ProgressCallback, list_overwrite_losses, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
+from ...backup.retention import delete_old
 from ...backup.s3 import SCHEME, S3Path
-from ...backup.storage import Location, delete_backup
+from ...backup.storage import Location
 from ...errors import OperatorError
 from ...local.target import Target
-from ..options import Operator, with_target
+from ..options import Operator, allow_options, with_target
 from .config import change_values
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
@@ -60,9 +62,16 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
 @click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")
 @click.option("--diskless", is_flag=True, help="Do not use the nodes' disks. Needs repl-diskless-sync.")
+@allow_options(Risk.BACKUP)
 @with_target
 def backup(
-    operator: Operator, target: Target, path: Location, period_s: int | None, keep: int | None, diskless: bool
+    operator: Operator,
+    target: Target,
+    path: Location,
+    period_s: int | None,
+    keep: int | None,
+    diskless: bool,
+    allowed: frozenset[Risk],
 ) -> None:
     """Write a consistent backup of all shards to DIRECTORY, which may be s3://BUCKET/PREFIX.
 
@@ -80,9 +89,9 @@ def backup(
                 target.local.reload()  # Its nodes may have been restarted.
             _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
             if keep is not None:
-                delete_old(path, keep)
+                delete_old(path, keep, allowed, cluster_id=target.identity.cluster_id)
         except OperatorError as error:
-            operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red")
+            operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red", markup=False, soft_wrap=True)
         due = max(due + period_s, time.monotonic())
         time.sleep(max(0.0, due - time.monotonic()))
 
@@ -116,20 +125,22 @@ def _record_backup(target: Target, started_s: float) -> None:
             change_catalog(members, "RECORDBACKUP", [str(int(time.monotonic() - started_s))])
 
 
-def delete_old(directory: Location, keep: int) -> None:
-    """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered."""
-    found = [path for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)]
-    for old in found[:-keep]:
-        delete_backup(old)
-
-
 @click.command()
 @click.argument("path", metavar="DIRECTORY", type=location_value)
 @click.option("--replace", is_flag=True, help="Overwrite existing keys. Other keys are kept.")
 @click.option("--users", is_flag=True, help="Also replace the users and passwords with the backup's.")
 @click.option("--settings", is_flag=True, help="Also apply the backup's other settings.")
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_target
-def restore(operator: Operator, target: Target, path: Location, replace: bool, users: bool, settings: bool) -> None:
+def restore(
+    operator: Operator,
+    target: Target,
+    path: Location,
+    replace: bool,
+    users: bool,
+    settings: bool,
+    allowed: frozenset[Risk],
+) -> None:
     """Restore a backup. The cluster may have a different number of shards.
 
     DIRECTORY may be s3://BUCKET/PREFIX. If it holds several backups, the newest is used.
@@ -137,7 +148,11 @@ def restore(operator: Operator, target: Target, path: Location, replace: bool, u
     chosen = newest_backup(path)
     values = read_saved_entries(chosen, users=True) if users else {}
     values |= read_saved_entries(chosen, users=False) if settings else {}
-    size = sum(shard.bytes for shard in read_manifest(chosen).shards)
+    manifest = read_manifest(chosen)
+    if replace:
+        with target.read(allow_standalone=True) as topology:
+            require_allowed(list_overwrite_losses(manifest, topology), allowed)
+    size = sum(shard.bytes for shard in manifest.shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
         warnings = restore_backup(
             target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress
@@ -145,7 +160,7 @@ def restore(operator: Operator, target: Target, path: Location, replace: bool, u
     for warning in warnings:
         operator.console.print(warning, style="yellow", markup=False)
     if values:  # Last, because it may change our own password.
-        change_values(operator, target, values)
+        change_values(operator, target, values, allowed)
 
 
 @contextmanager

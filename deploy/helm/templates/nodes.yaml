@@ -26,6 +26,15 @@ spec:
         {{- if $hasZones }}
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {{ $labels }}}
+        {{- end }}
+        {{- if ne .Values.failureDomain "none" }}
+        # No host or zone gets half of the voters. With fewer than minDomains domains, maxSkew is a plain limit for each.
+        # A required even spread would instead keep a pod from returning to its volume after a host is added or lost.
+        - topologyKey: {{ ternary "topology.kubernetes.io/zone" "kubernetes.io/hostname" $hasZones }}
+          maxSkew: {{ div (sub (include "pyredis.podCount" .) 1) 2 }}
+          minDomains: 1000000
           whenUnsatisfiable: DoNotSchedule
           labelSelector: {matchLabels: {{ $labels }}}
         {{- end }}
@@ -59,15 +68,16 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: metrics, containerPort: 9121}
           startupProbe:
-            tcpSocket: {port: redis}
+            httpGet: {port: metrics, path: /livez}
+            timeoutSeconds: 5
             periodSeconds: 1
             failureThreshold: 300
           readinessProbe:
-            exec: {command: [python, /opt/pyredis/healthcheck.py, ready, "6379", --files=/etc/pyredis]}
+            httpGet: {port: metrics, path: /readyz}
             periodSeconds: 5
             timeoutSeconds: 5
           livenessProbe:
-            exec: {command: [python, /opt/pyredis/healthcheck.py, alive, "6379", --files=/etc/pyredis]}
+            httpGet: {port: metrics, path: /livez}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6

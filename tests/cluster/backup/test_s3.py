@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 from pyredis_cluster.backup import s3
 from pyredis_cluster.backup.create import list_backups, read_manifest
+from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.backup.s3 import S3Error, S3Path
-from pyredis_cluster.cli.commands.backup import delete_old
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.testing import LocalCluster
 
@@ -148,7 +148,7 @@ def test_failed_request_never_costs_the_newest_backup(bucket: S3Path, cluster: L
     old, new = bucket / "kept/2Z", bucket / "kept/1Z"
     for backup in (old, new):
         command("backup", cluster, backup)
-    for number in range(4):
+    for number in range(6):
         with pytest.MonkeyPatch.context() as patch, pytest.raises(S3Error):
             fail_requests(patch, number, number)
             delete_old(new.parent, 1)

@@ -1,0 +1,62 @@
+"""Delete old backups, except the last one from before a loss of data."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+
+from pyredis_cluster.gossip.model.slot_set import range_mask
+
+from ..admin.losses import Loss, Risk, require_allowed
+from .create import Manifest, list_backups, try_read_manifest
+from .storage import Location, delete_backup
+
+
+def delete_old(
+    directory: Location, keep: int, allowed: Collection[Risk] = (), *, cluster_id: str | None = None
+) -> None:
+    """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered.
+
+    The backups of other clusters than `cluster_id` neither count nor are deleted. The default is the newest's ID.
+
+    Raises:
+        LossRefused: If an old backup stays because no later one can replace it. The other old backups are deleted.
+    """
+    manifests = [
+        (path, try_read_manifest(path)) for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)
+    ]
+    if cluster_id is None:
+        cluster_id = next((each.cluster_id for _, each in reversed(manifests) if each), "")
+    found = [(path, each) for path, each in manifests if each is None or each.cluster_id in ("", cluster_id)]
+    kept = [each for _, each in found[-keep:] if each]
+    reasons = []
+    for path, old in reversed(found[:-keep]):
+        if Risk.BACKUP in allowed or (old and any(_can_replace(new, old) for new in kept)):
+            delete_backup(path)
+        elif old:
+            kept.append(old)
+            reasons.append(f"{path} was kept, because every later backup lacks most keys of at least one shard")
+        else:
+            reasons.append(f"{path} was kept, because its manifest cannot be read")
+    if reasons:
+        require_allowed([Loss(Risk.BACKUP, "; ".join(reasons), "Restore or delete what was kept")], allowed)
+
+
+def _can_replace(new: Manifest, old: Manifest) -> bool:
+    """Return whether `new` has at least half as much data, both in all and in the slots of each old shard.
+
+    Testing for an empty backup is not enough: a single shard may have returned empty, and clients keep writing to it.
+    """
+    has_counts = all(len(each.key_counts) == len(each.shards) for each in (new, old))
+    before, after = (_measure_shards(each, in_keys=has_counts) for each in (old, new))
+    return 2 * sum(after.values()) >= sum(before.values()) and all(
+        2 * sum(after[other] for other in after if other & slots) >= size for slots, size in before.items()
+    )
+
+
+def _measure_shards(manifest: Manifest, *, in_keys: bool) -> dict[int, int]:
+    """Return each shard's number of keys or bytes, by the mask of its slots."""
+    return {
+        sum(range_mask(*each) for each in shard.slots): manifest.key_counts[index] if in_keys else shard.bytes
+        for index, shard in enumerate(manifest.shards)
+    }
