@@ -124,6 +124,7 @@ def test_scheduler_gives_no_host_or_zone_half_of_the_voters(api: ControlPlane) -
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1500)
 @pytest.mark.requires(*NAMESPACE_PROGRAMS)
 def test_data_and_redundancy_survive_the_life_of_a_release(api: ControlPlane, tmp_path: Path) -> None:
     def check(shards: int, replicas: int) -> None:
@@ -138,7 +139,7 @@ def test_data_and_redundancy_survive_the_life_of_a_release(api: ControlPlane, tm
     with Network(tmp_path) as network, Kubelet(api, network).running() as kubelet:
         api.helm(*INSTALL, "--set=shards=2,durability=sync", "--wait")
         check(2, 1)
-        api.helm(*UPGRADE, "--set=shards=3")
+        api.helm(*UPGRADE, "--set=shards=3", "--wait")
         check(3, 1)
 
         # A drain that fails removes no pod. A rollback drains too.

@@ -53,21 +53,24 @@ spec:
       restartPolicy: Never
       {{- include "pyredis.applyPod" . | nindent 6 }}
           args:
-            - test "${CURRENT_PODS:-0}" -le {{ $pods }} || {{ include "pyredis.apply" . }} --yes --wait 600
+            - |
+              if [ "${CURRENT_PODS:={{ $pods }}}" -gt {{ $pods }} ]; then
+                {{ include "pyredis.apply" . }} --yes --wait 600
+              elif [ "$CURRENT_PODS" -lt {{ $pods }} ]; then
+                # This only stores the new size, so that the watcher adds the new pods, which are not ready until then.
+                ({{ include "pyredis.apply" . }} --yes --wait 5) || true
+              fi
           env:
             - name: CURRENT_PODS
               valueFrom: {configMapKeyRef: {name: {{ $name }}-size, key: pods, optional: true}}
-{{- if .Values.create }}
+{{- if and .Values.create .Release.IsInstall }}
 ---
 # Only an installation forms a cluster. An upgrade that finds only empty volumes fails.
+# This is no hook, because `helm --wait` and Argo CD would first wait for ready pods, which need a cluster.
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-create
-  annotations:
-    helm.sh/hook: post-install
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
   template:
@@ -87,7 +90,8 @@ metadata:
     helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
-  backoffLimit: 0
+  # During an installation, it fails until the cluster has been formed.
+  backoffLimit: {{ ternary 6 0 .Release.IsInstall }}
   template:
     spec:
       restartPolicy: Never
