@@ -21,6 +21,7 @@ from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
 from .blocks import encode_header
 from .directory import ID_AUX, PART_AUX
+from .writer import HISTORY_MARK
 
 if TYPE_CHECKING:
     from .manager import AppendOnlyFile
@@ -102,7 +103,15 @@ class AofRewriter:
                 progress.keys_done += 1
                 if progress.after_key is not None:
                     progress.after_key()
-        yield bytes(chunk)
+        yield bytes(chunk) + self._encode_history()
+
+    def _encode_history(self) -> bytes:
+        """Return the position of a base file, which is the only one if a power cut empties the incremental file."""
+        replication, journal = self._file.hooks.replication, self._context.journal
+        if not (replication.snapshot_id and (history := replication.history())):
+            return b""
+        database = max(0, journal.database) if replication.link_database is None else replication.link_database
+        return encode_command([b"SELECT", b"%d" % database]) + HISTORY_MARK + b"%d %b\r\n" % (journal.offset, history)
 
     # -- Starting
 
