@@ -221,6 +221,10 @@ class PrimarySide:
 
     def _enter(self, link: ReplicaLink) -> None:
         link.enter(no_delay=not self._config.repl_disable_tcp_nodelay)
+        for other in self.links.values():
+            # It may be this replica's process from before a power cut. Another replica behind NAT acknowledges again.
+            if link.run_id and other.address == link.address and other.replica != link.replica:
+                other.ack_offset, other.synced_offset = 0, -1
         self.links[link.client], self.has_had_replicas = link, True
         self.update_admission_check()
 

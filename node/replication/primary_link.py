@@ -140,6 +140,9 @@ class PrimaryLink(Owner):
         self.conflict: Conflict | None = None
         """Set if the last attempt to sync has ended because this replica has later data."""
         self._is_overruled = self._is_redirected = self._is_stray = False
+        self._claim: Claim | None = None
+        self._needs_operator = False
+        """Whether the primary has declined to yield. Its next restart must not bring this copy back."""
         self._unapplied = bytearray()
         """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
@@ -178,7 +181,8 @@ class PrimaryLink(Owner):
             log.info("MASTER <-> REPLICA sync started: %s:%d", self.host, self.port)
             self.state = _TRANSITIONS.move(self.state, LinkState.HANDSHAKE)
             # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
-            claim, is_redis = self._make_claim(), False
+            claim = self._claim = self._make_claim()
+            is_redis = False
             for command, request in [(each, link.send(each)) for each in self._list_introductions(claim)]:
                 [reply] = await link.receive(request)
                 is_redis |= command[1:2] == [b"claim"] and isinstance(reply, ResponseError)
@@ -223,13 +227,14 @@ class PrimaryLink(Owner):
         # Redis sends its first snapshot at offset 0.
         offset = replication.guard.update_written_offset() or replication.primary.estimate_offset()
         written = replication.lineage._replace(offset=offset)
-        return Claim(written, self._is_stray, can_lead=bool(self._config.replica_priority))
+        return Claim(written, self._is_stray, can_lead=self._config.replica_priority > 0 and not self._needs_operator)
 
     def _keep_data(self, conflict: Conflict) -> None:
         if conflict is not self.conflict:
             log.warning("This replica %s.", describe_sync_conflict(self.host, self.port))
         self.disconnect("")
         self.conflict = conflict
+        self._needs_operator |= conflict is Conflict.DIVERGED and self._claim is not None and self._claim.can_lead
 
     def _explain_rejection(self, command: list[bytes], error: str) -> str:
         """Return why an error reply ends the handshake, or "" if it does not."""
@@ -386,7 +391,7 @@ class PrimaryLink(Owner):
 
     def _go_online(self) -> None:
         self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTED)
-        self._is_overruled = self._is_redirected = self._is_stray = False
+        self._is_overruled = self._is_redirected = self._is_stray = self._needs_operator = False
         self._replication.has_synced = True
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()
@@ -496,7 +501,8 @@ class PrimaryLink(Owner):
 
     def disconnect(self, reason: str) -> None:
         """Close the connection and keep the data. `cron` reconnects."""
-        was_up, self.conflict = self.state is LinkState.CONNECTED, None
+        was_up = self.state is LinkState.CONNECTED
+        self.conflict = Conflict.DIVERGED if self._needs_operator else None
         self.close()
         if reason:
             log.warning("MASTER link: %s", reason)

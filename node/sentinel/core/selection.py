@@ -145,6 +145,8 @@ def _list_reporting(group: Group) -> list[DataServer]:
 def _find_conflict(group: Group, node: DataServer) -> Conflict | None:
     """Apply the replica's rule to the last reports, because the primary may have failed before the replica asked."""
     primary = group.primary.report
+    if node.report.conflict == Conflict.DIVERGED and node.follows(group.primary):
+        return Conflict.DIVERGED
     if not (primary.has_guard and node.report.has_guard):
         return None
     is_stray = not (group.ahead or node.follows(group.primary) or node.report.conflict)

@@ -380,3 +380,33 @@ def test_history_in_use_outranks_a_longer_one_after_a_second_empty_restart(world
     start(world, primary)
     world.scheduler.sleep(20)
     assert is_writable(follower) and stale.call("EXISTS", "old")
+
+
+@simulated(topology="sentinel", replicas=1, persistence="no", directives={"aof-use-rdb-preamble": "no"})
+def test_base_file_of_commands_keeps_the_position_of_a_replica(world: World) -> None:
+    primary, replica = world.data_nodes
+    primary.call("SET", "later", 1)
+    settle(world)
+    primary.process.freeze()
+    replica.call("BGREWRITEAOF")
+    wait_for(world, lambda: b"aof_rewrite_in_progress:0" in replica.call("INFO"))
+    lineage = replica.data.replication.lineage
+    kill(replica)
+    for name, file in replica.machine.disk.root.walk():
+        if name.endswith((".incr.aof", ".synced")):
+            file.data.clear()
+    start(world, replica)
+    assert replica.data.replication.lineage == lineage
+
+
+@simulated_group(replicas=1)
+def test_wait_counts_a_replica_once_after_its_power_cut(world: World) -> None:
+    primary, replica = world.data_nodes
+    with primary.connect() as client:
+        client.call("SET", "key", 1)
+        assert client.call("WAIT", 1, 0) == 1
+        replica.machine.cut_power()
+        start(world, replica)
+        wait_for(world, lambda: replica.data.replication.link_up)
+        world.scheduler.sleep(0.01)
+        assert client.call("WAIT", 1, 0) == 1
