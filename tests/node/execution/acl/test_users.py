@@ -224,7 +224,7 @@ def test_only_a_user_that_may_reconfigure_replication_publishes_hellos(node: Any
     client, publish = user(node, "&*", *rules.split()), ("PUBLISH", channel, "forged")
     for args in [("PUBLISH", "a", "b"), publish, ("MULTI",), publish, ("EXEC",), ("EVAL", body, 0), ("FCALL", "f", 0)]:
         node.ask(*args, client=client)
-    assert sum(b"forged" in args for args in node.propagated()) == 4 * is_allowed
+    assert not any(b"forged" in args for args in node.propagated())
 
 
 @pytest.mark.parametrize(

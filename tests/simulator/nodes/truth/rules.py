@@ -266,7 +266,7 @@ class SentinelRules(Rules):
             kept = next((each for each in writes if not 0 <= each.time_s - yielder.started_s < YIELD_S), ROOT)
             yield Claim(old, [kept], YIELDS)
         if restart := self._find_undone(restarts, selection, version):
-            # "The writes that the primary has taken since its restart are set aside."
+            # "Those writes are set aside."
             yield Claim(old, [restart.kept], REPLACES, history=restart.acknowledged)
             for report in selection.reports:
                 if report.can_lead:
