@@ -189,8 +189,10 @@ class PrimaryLink(Owner):
                 if isinstance(reply, ResponseError) and (reason := self._explain_rejection(command, reply.message)):
                     self.disconnect(reason)
                     return
-            if claim and is_redis and isinstance(info := await link.call(b"INFO"), bytes):
-                text = info.decode(errors="replace")
+            if claim and is_redis:
+                if not isinstance(info := await link.call(b"INFO"), bytes):
+                    log.warning("MASTER rejects INFO, so this replica cannot tell whether it has lost data: %s", info)
+                text = info.decode(errors="replace") if isinstance(info, bytes) else ""
                 if conflict := claim.find_conflict_with_redis(text, is_promoted=self._is_redirected):
                     self._keep_data(conflict)
                     return

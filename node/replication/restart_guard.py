@@ -130,7 +130,9 @@ class RestartGuard:
     def infer_claim(self, own: Lineage, replid: str, offset: int) -> Claim | None:
         """Return the claim of a Redis replica, if the arguments of its PSYNC are enough to compare the copies."""
         claim = Claim(Lineage((Branch.of(replid),), offset))
-        is_comparable = own.is_related(claim.lineage) or not any(branch.offset for branch in own.branches)
+        # An unknown ID may be one that this server took after it saved the file that it has loaded.
+        loaded = max((branch.offset for branch in own.branches), default=0)
+        is_comparable = own.is_related(claim.lineage) or not loaded or (own.has_restarted and offset > loaded)
         return claim if self._was_monitored and is_comparable else None
 
     def admit_replica(self, own: Lineage, address: tuple[str, int], claim: Claim | None) -> None:

@@ -155,8 +155,9 @@ class AofLoad:
 
     def _replay(self, reader: BlockReader, commands: _CommandReader) -> Iterator[int]:
         """Replay up to the end of the file, or to its first invalid part."""
+        has_blocks = False
         while reader.offset < reader.end and not commands.is_malformed:
-            start = reader.offset
+            start, count = reader.offset, commands.count
             is_block = self._context.config.aof_checksum and commands.end == start and reader.is_at_block()
             if not (data := reader.read_blocks() if is_block else reader.read_unchecked()):
                 return
@@ -164,6 +165,9 @@ class AofLoad:
             commands.skip_headers(reader.offset - start - len(data))
             for index in range(0, len(data), READ_BYTES):
                 yield commands.feed(data[index : index + READ_BYTES])
+            has_blocks |= is_block
+            if has_blocks and not is_block and commands.count > count:
+                commands.forget_history()  # Redis has appended these commands, so they are not from that history.
 
     def _adopt_id(self, entry: FileEntry, mark: bytes) -> None:
         """Require that all files have the same ID, and their original numbers. Redis's files record neither."""
@@ -283,6 +287,9 @@ class _CommandReader:
         """Account for the block headers that have been removed from the next data."""
         self._read_offset += size
         self._shift_history_mark(size)
+
+    def forget_history(self) -> None:
+        self._history_mark = None
 
     def _shift_history_mark(self, size: int) -> None:
         """Annotations do not advance the journal offset."""

@@ -134,3 +134,34 @@ def test_keys_from_before_the_first_replica_outweigh_a_new_write(processes: Simu
     primary.call("SET", "new", 1)
     wait_until(lambda: replica.info("replication").get("sync_conflict") == "behind", "the replica reconnects")
     assert replica.call("DBSIZE") == 100
+
+
+@in_virtual_time
+def test_commands_that_redis_has_appended_to_an_aof_rule_out_a_partial_sync(processes: SimulatedProcesses) -> None:
+    primary = processes.node(**OPTIONS | {"repl_ping_replica_period": "3600"})
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", appendonly="yes", **OPTIONS)
+    for _ in range(2):
+        primary.call("INCR", "n")
+        wait_until(lambda: in_sync(primary, replica), "the write is replicated")
+        wait_until(lambda: replica.info("persistence")["aof_rewrite_in_progress"] == "0", "the AOF is complete")
+    replica.kill(signal.SIGTERM)
+    foreign = b"*2\r\n$4\r\nINCR\r\n$1\r\nx\r\n"
+    [(name, data)] = replica.read_files("*.incr.aof").items()
+    replica.write_files({name: data + foreign})
+    primary.call("INCR", "n")
+    replica.start()
+    wait_until(lambda: in_sync(primary, replica), "the replica follows")
+    assert replica.call("MGET", "n", "x") == [b"3", None]
+
+
+@in_virtual_time
+def test_redis_replica_keeps_what_was_written_under_an_id_that_was_never_saved(processes: SimulatedProcesses) -> None:
+    primary = processes.node(**OPTIONS)
+    for command in (("PUBLISH", HELLO_CHANNEL, "hello"), ("SET", "saved", 1), ("SAVE",)):
+        primary.call(*command)
+    primary.kill()
+    primary.start()
+    with primary.connect() as redis:
+        redis.call("REPLCONF", "listening-port", 6380)
+        with pytest.raises(ResponseError, match="DIVERGED"):
+            redis.call("PSYNC", "f" * 40, 1000)

@@ -9,6 +9,7 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import hiredis
 import pytest
@@ -222,9 +223,10 @@ def test_only_a_user_that_may_reconfigure_replication_publishes_hellos(node: Any
     channel, body = "__sentinel__:hello", "return redis.call('PUBLISH', '__sentinel__:hello', 'forged')"
     node.ask("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function('f', function() {body} end)")
     client, publish = user(node, "&*", *rules.split()), ("PUBLISH", channel, "forged")
+    node.server.on_sentinel_hello = on_hello = Mock(return_value=True)
     for args in [("PUBLISH", "a", "b"), publish, ("MULTI",), publish, ("EXEC",), ("EVAL", body, 0), ("FCALL", "f", 0)]:
         node.ask(*args, client=client)
-    assert not any(b"forged" in args for args in node.propagated())
+    assert on_hello.call_count == sum(b"forged" in args for args in node.propagated()) == 4 * is_allowed
 
 
 @pytest.mark.parametrize(
