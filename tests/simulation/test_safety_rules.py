@@ -297,7 +297,7 @@ def test_leader_is_erased_before_its_epoch_reaches_a_replica(stage: Stage) -> No
     stage.sleep(1)
 
 
-TRUST_IN_THE_TAIL = Edit("cluster.durability:Durability.end_epoch", "> 1", "< 0")
+TRUST_IN_THE_TAIL = Edit("cluster.durability:Durability.end_epoch", "may_have_writes = ", "may_have_writes = False; ")
 
 
 @history({"doubting the loaded writes": TRUST_IN_THE_TAIL}, shards=1, min_sync_replicas=1)
