@@ -23,6 +23,7 @@ from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
+from pyredis_cluster.node.persistence.aof.blocks import encode_header
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
 from pyredis_cluster.node.server.info.info import section_fields
 from pyredis_cluster.node.storage.codecs.errors import LoadError
@@ -320,7 +321,8 @@ def test_skipped_command_rules_out_a_partial_sync(start: Start, is_skipped: bool
     node.server.replication.primary.psync(node.connect(), node.server.replication.identity.replid, 1)
     write(node, "SET", "a", "text")
     with INCREMENT.open("ab") as file:
-        file.write(encode_command([b"INCR", b"a" if is_skipped else b"b"]))
+        command = encode_command([b"INCR", b"a" if is_skipped else b"b"])
+        file.write(encode_header([command], file.tell(), 0) + command)
     replid = node.server.replication.identity.replid
     assert start().server.replication.identity.shares_history(replid, 0) != is_skipped
 
