@@ -20,10 +20,12 @@ class Persist:
     Attributes:
         render: Returns the contents as of the creation of this effect.
         durable: Whether the new file must survive a power cut before the next effect.
+        is_required: Whether any later effect depends on the save.
     """
 
     render: Callable[[], str]
     durable: bool
+    is_required: bool = True
 
 
 @dataclass(slots=True, init=False)

@@ -142,7 +142,7 @@ class Outbox:
         self._send_eagerly()
         effects = self._effects
         if self._persist_now or self._clock.now_ms >= self._persist_by_ms:
-            effects.insert(0, Persist(snapshot(), durable=self._persist_durably))
+            effects.insert(0, Persist(snapshot(), durable=self._persist_durably, is_required=self._persist_now))
             self._persist_now = self._persist_durably = False
             self._persist_by_ms = inf
         effects += self._sends

@@ -142,6 +142,9 @@ class CoreDriver:
         try:
             self._save(effect.render(), durable=effect.durable)
         except OSError as error:
+            if not effect.is_required:  # To exit would cost the data that this disk cannot save either.
+                log.warning("Cannot update the cluster config file: %s", error)
+                return
             log.critical("Fatal: can't update cluster config file: %s", error)
             # As in Redis, exit at once rather than act on a vote or an epoch that is not on disk.
             HOST.exit(1)

@@ -232,3 +232,12 @@ def test_setting_that_cannot_be_applied_is_retried_ever_less_often(world: World)
     assert 0 < sum("belongs to another node" in line for line in world.timeline.lines) < 10
     run_inside(world, node, lambda: HOST.unlink(manifest))
     wait_for(world, lambda: node.data.append_only.is_on)
+
+
+@simulated(topology="cluster", shards=1, replicas=0)
+def test_node_outlives_a_failed_save_that_no_message_depends_on(world: World) -> None:
+    [node] = world.data_nodes
+    node.machine.disk.failure_rate = 1
+    node.core.outbox.persist_lazily()
+    assert world.timeline.wait_for_line("Cannot update the cluster config file", 5)
+    assert node.call("INCR", "n") == 1
