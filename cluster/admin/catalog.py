@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Any, NamedTuple
 
-from pyredis_cluster.node.cluster.catalog.model import USERS
+from pyredis_cluster.node.cluster.catalog.model import REPLY_TIMEOUT_MS, USERS
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import AdminConnection, in_parallel
@@ -23,7 +23,7 @@ REBALANCING = "cluster-rebalancing"
 """The entry by which `apply` tells an unfinished change of the number of shards from a deliberate imbalance."""
 APPLY_ENTRIES = (NAME, SPEC, REBALANCING, "cluster-apply-receipt")
 """The entries that belong to `apply`, and to one cluster. Only 0.3.0 wrote the last."""
-CHANGE_TIMEOUT_MS = 155_000.0
+CHANGE_TIMEOUT_MS = REPLY_TIMEOUT_MS + 5000.0
 """Longer than the node's own limit, whose error says more."""
 
 

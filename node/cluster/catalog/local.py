@@ -20,7 +20,7 @@ from ..handshake import ChannelError, Handshake, Purpose
 from ..secret import REMEDY
 from ..streams import BusStreams
 from .channel import Channel
-from .model import HISTORY_MAX, Catalog, Change, Holding, Writes
+from .model import CHANGE_TIMEOUT_MS, HISTORY_MAX, Catalog, Change, Holding, Writes
 from .store import CatalogStore
 
 log = logging.getLogger("pyredis")
@@ -30,8 +30,6 @@ STALL_TIMEOUT_MS: Final = 5000
 FETCH_TIMEOUT_MS: Final = 3000
 SPREAD_TIMEOUT_MS: Final = 2000
 """How long a change that a majority has waits for the other members that have not failed."""
-CHANGE_TIMEOUT_MS: Final = 120_000
-"""The limit on a change that keeps making progress, or waits for others that do."""
 RETRY_MIN_S: Final = 0.01
 RETRY_MAX_S: Final = 1
 POLL_S: Final = 0.2

@@ -16,6 +16,10 @@ from ...protocol.errors import CommandError
 
 SIZE_MAX_BYTES: Final = 24 << 20
 """The limit on the metadata, which applications write, and separately on the rest, which administrators write."""
+CHANGE_TIMEOUT_MS: Final = 120_000
+"""The limit on a change that keeps making progress, or waits for others that do."""
+REPLY_TIMEOUT_MS: Final = CHANGE_TIMEOUT_MS + 30_000
+"""Longer than the limit on the change itself, whose error says more."""
 HISTORY_MAX: Final = 128
 
 USERS: Final = "users"

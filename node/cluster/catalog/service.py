@@ -22,9 +22,9 @@ from ...storage.keyspace.metadata import Changes
 from ..driver import CoreDriver
 from ..handshake import Purpose
 from ..streams import BusStreams
-from .local import CHANGE_TIMEOUT_MS, FROZEN, NOT_CAUGHT_UP, LocalCatalog, Plan
+from .local import FROZEN, NOT_CAUGHT_UP, LocalCatalog, Plan
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
-from .model import BACKUP, SETTING, Catalog, Holding, Writes
+from .model import BACKUP, REPLY_TIMEOUT_MS, SETTING, Catalog, Holding, Writes
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
 
@@ -33,8 +33,6 @@ log = logging.getLogger("pyredis")
 PENDING_MAX: Final = 1024
 """The most changes in each `_Queue`."""
 SUMMARY_MAX: Final = 256
-REPLY_TIMEOUT_MS: Final = CHANGE_TIMEOUT_MS + 30_000
-"""Longer than the limit on the change itself, whose error says more."""
 RETRY_MIN_MS: Final = 100
 RETRY_MAX_MS: Final = 10_000
 """The delays before a failed setting is applied again. An attempt can write to the log, create files or fork."""

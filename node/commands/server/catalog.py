@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from ...cluster.catalog.local import Plan
-from ...cluster.catalog.model import BACKUP, SETTING, USERS, Catalog, Writes
-from ...cluster.catalog.service import REPLY_TIMEOUT_MS, CatalogService, Outcome
+from ...cluster.catalog.model import BACKUP, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
+from ...cluster.catalog.service import CatalogService, Outcome
 from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client

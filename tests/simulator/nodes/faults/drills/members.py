@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from itertools import product
 
+from pyredis_cluster.admin.catalog import CHANGE_TIMEOUT_MS
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.errors import OperatorError
 
@@ -29,9 +30,9 @@ def _is_fast_cluster(settings: Settings) -> bool:
 
 @drill(lambda settings: settings.is_cluster)
 def change_catalog(run: Injection) -> None:
-    run.hit_one(run.world.data_nodes).call(
-        "CATALOG", "SET", "latency-monitor-threshold", run.rng.randrange(10**6, 10**7)
-    )
+    """A change waits for about 20 fsyncs in a row, so on slow disks it gets the time that the tools give it."""
+    node, timeout_ms = run.hit_one(run.world.data_nodes), CHANGE_TIMEOUT_MS if run.world.settings.is_slow else None
+    node.call("CATALOG", "SET", "latency-monitor-threshold", run.rng.randrange(10**6, 10**7), timeout_ms=timeout_ms)
 
 
 @drill(_is_fast_cluster)
