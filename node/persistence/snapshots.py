@@ -60,7 +60,7 @@ class ReplicationHistory(Protocol):
     @property
     def snapshot_id(self) -> str: ...
     @property
-    def link_database(self) -> int | None: ...
+    def stream_database(self) -> int: ...
     def history(self) -> bytes: ...
 
 
@@ -193,13 +193,12 @@ class Persistence:
     ) -> Iterator[bytes]:
         """Return the chunks of an RDB file of the current dataset, including its replication ID and offset."""
         replication = self.hooks.replication
-        database = replication.link_database
         aux = aux_fields(
             now_ms=self._clock.real_unix_ms,
             used_memory_bytes=HOST.private_bytes(),
             repl_id=replication.snapshot_id,
             repl_offset=self.context.journal.offset,
-            stream_database=max(0, self.context.journal.database) if database is None else database,
+            stream_database=replication.stream_database,
         )
         aux |= {**self.context.journal.to_aux(), **self.hooks.snapshot_aux(has_all_keys=slots is None), **more_aux}
         aux |= metadata.to_aux(self._keyspace) if slots is None else {}

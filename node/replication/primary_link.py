@@ -92,6 +92,17 @@ _TRANSITIONS = Transitions(
         LinkState.CONNECTED: {LinkState.DOWN},
     }
 )
+
+
+class _Order(enum.Enum):
+    """Who has told this replica to follow its primary since the last sync, which decides what it may give up."""
+
+    NONE = enum.auto()
+    SENTINEL = enum.auto()
+    SENTINEL_TO_STRAY = enum.auto()
+    OPERATOR = enum.auto()
+
+
 _HARMLESS_ERRORS = ("NOAUTH", "NOPERM", "ERR operation not permitted", Conflict.BEHIND)
 """The errors that do not end the handshake if PING gets them."""
 _DISCONNECT_MESSAGES = {
@@ -139,8 +150,7 @@ class PrimaryLink(Owner):
         self._reported_saves = replication.persistence.saves
         self.conflict: Conflict | None = None
         """Set if the last attempt to sync has ended because this replica has later data."""
-        self._is_overruled = self._is_redirected = self._is_stray = False
-        self._claim: Claim | None = None
+        self._order = _Order.NONE
         self._needs_operator = False
         """Whether the primary has declined to yield. Its next restart must not bring this copy back."""
         self._unapplied = bytearray()
@@ -154,13 +164,15 @@ class PrimaryLink(Owner):
 
     def give_up_data(self) -> None:
         """Accept the primary's data, even if it is older."""
-        self._is_overruled = True
+        self._order = _Order.OPERATOR
 
     def on_sentinels_order(self, *, was_primary: bool) -> None:
         """Give up the writes of a stray primary, but no others: Sentinel may not know that its own has restarted."""
         # 1. A stops. 2. B is promoted by hand, and takes a write. 3. A returns. B's write is not later data.
         promotions = [each.cause for each in self._replication.lineage.branches if each.cause is not Cause.START]
-        self._is_redirected, self._is_stray = True, was_primary or promotions[-1:] == [Cause.MANUAL]
+        is_stray = was_primary or promotions[-1:] == [Cause.MANUAL]
+        if self._order is not _Order.OPERATOR:
+            self._order = _Order.SENTINEL_TO_STRAY if is_stray else _Order.SENTINEL
 
     # Connecting
 
@@ -181,7 +193,7 @@ class PrimaryLink(Owner):
             log.info("MASTER <-> REPLICA sync started: %s:%d", self.host, self.port)
             self.state = _TRANSITIONS.move(self.state, LinkState.HANDSHAKE)
             # Redis rejects a PSYNC that arrives while earlier replies are still in its output buffer.
-            claim = self._claim = self._make_claim()
+            claim = self._make_claim()
             is_redis = False
             for command, request in [(each, link.send(each)) for each in self._list_introductions(claim)]:
                 [reply] = await link.receive(request)
@@ -193,7 +205,7 @@ class PrimaryLink(Owner):
                 if not isinstance(info := await link.call(b"INFO"), bytes):
                     log.warning("MASTER rejects INFO, so this replica cannot tell whether it has lost data: %s", info)
                 text = info.decode(errors="replace") if isinstance(info, bytes) else ""
-                if conflict := claim.find_conflict_with_redis(text, is_promoted=self._is_redirected):
+                if conflict := claim.find_conflict_with_redis(text, is_promoted=self._order is not _Order.NONE):
                     self._keep_data(conflict)
                     return
             link.hand_over(self)
@@ -223,20 +235,21 @@ class PrimaryLink(Owner):
         yield [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", RUN_ID + run_id.encode()]
 
     def _make_claim(self) -> Claim | None:
-        if self._is_overruled or not self._journal.offset or not self._replication.guard.is_monitored:
+        replication, lineage = self._replication, self._replication.lineage
+        if self._order is _Order.OPERATOR or not replication.guard.is_monitored:
             return None
-        replication = self._replication
-        # Redis sends its first snapshot at offset 0.
+        # Redis's AOF and its first snapshot have keys, but no offset.
         offset = replication.guard.update_written_offset() or replication.primary.estimate_offset()
-        written = replication.lineage._replace(offset=offset)
-        return Claim(written, self._is_stray, can_lead=self._config.replica_priority > 0 and not self._needs_operator)
+        can_lead = lineage.offset > 0 and self._config.replica_priority > 0 and not self._needs_operator
+        is_stray = self._order is _Order.SENTINEL_TO_STRAY
+        return Claim(lineage._replace(offset=offset), is_stray, can_lead) if offset else None
 
     def _keep_data(self, conflict: Conflict) -> None:
         if conflict is not self.conflict:
             log.warning("This replica %s.", describe_sync_conflict(self.host, self.port))
         self.disconnect("")
         self.conflict = conflict
-        self._needs_operator |= conflict is Conflict.DIVERGED and self._claim is not None and self._claim.can_lead
+        self._needs_operator |= conflict is Conflict.DIVERGED and self._config.replica_priority > 0
 
     def _explain_rejection(self, command: list[bytes], error: str) -> str:
         """Return why an error reply ends the handshake, or "" if it does not."""
@@ -393,7 +406,7 @@ class PrimaryLink(Owner):
 
     def _go_online(self) -> None:
         self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTED)
-        self._is_overruled = self._is_redirected = self._is_stray = self._needs_operator = False
+        self._order, self._needs_operator = _Order.NONE, False
         self._replication.has_synced = True
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()

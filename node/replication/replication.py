@@ -201,9 +201,9 @@ class Replication:
         return "async" if mode == "swapdb" and same else "other"
 
     @property
-    def link_database(self) -> int | None:
-        """On a replica, the database in which the stream continues."""
-        return None if self.link is None else self.link.client.db.index
+    def stream_database(self) -> int:
+        """The database in which the stream continues after a snapshot, in either role."""
+        return max(0, self._journal.database) if self.link is None else self.link.client.db.index
 
     @property
     def snapshot_id(self) -> str:
@@ -245,25 +245,23 @@ class Replication:
 
         If `connect` is False or the dataset is still loading, the connection is made later.
         """
-        down_since_ms = self.context.clock.monotonic_ms
+        down_since_ms, database = self.context.clock.monotonic_ms, self.stream_database
         if self.link is not None:
             if (self.link.host, self.link.port, self.link.node_id) == (host, port, node_id):
                 return
             if node_id and node_id == self.link.node_id and not self.link_up:
                 down_since_ms = self.link.down_since_ms  # A new address does not make the data any fresher.
             self.link.close()
-            database = self.link.client.db
         else:
             # The router hands a gateway's blocked commands back, so that they continue on the new primary.
             self.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
-            database = self.context.keyspace.databases[max(0, self._journal.database)]
         self._journal.set_frozen(True)
         self.link = PrimaryLink(self, host, port, node_id)
         self._state.is_replica = True
         self.guard.on_role_assigned()
         self.link.down_since_ms = down_since_ms
         # After a partial sync, the stream continues in the selected database.
-        self.link.client.db = database
+        self.link.client.db = self.context.keyspace.databases[database]
         if not self._config.cluster_enabled:
             self._config.replicaof = (host, port)
         self.hooks.on_role_change()
@@ -323,6 +321,8 @@ class Replication:
     def on_data_loaded(self) -> None:
         self._data_loaded = True
         self.guard.on_data_loaded(self._origin.offset if self._origin else 0)
+        if self._journal.has_local_writes:  # No primary's history shows that it has them, so they are set aside.
+            self._origin = None
         if self._journal.epoch.shard_id == _SENTINEL_SHARD_ID:
             self._journal.epoch.clear()
             if self.link is not None:

@@ -70,6 +70,8 @@ class AofLoad:
         self._files = files
         self._first_with_id: FileEntry | None = None
         self._has_skipped = False
+        self._has_unchecked_tail = False
+        """Whether the last commands have no checksum, so that Redis or an editor may have written them."""
 
     def steps(self) -> Iterator[int]:
         """Load the files, yielding the number of keys or commands after each step. Raises LoadError."""
@@ -90,6 +92,7 @@ class AofLoad:
             yield from self._load_file(entry, is_last)
             kind = "base" if entry.kind == BASE else "incr"
             log.info("DB loaded from %s file %s: %.3f seconds", kind, entry.name, monotonic() - started)
+        self._context.journal.has_local_writes |= self._has_unchecked_tail and b"repl-id" in self.aux
 
     def _load_file(self, entry: FileEntry, is_last: bool) -> Iterator[int]:
         path, adopt_id = self._files.path(entry), partial(self._adopt_id, entry)
@@ -166,8 +169,10 @@ class AofLoad:
             for index in range(0, len(data), READ_BYTES):
                 yield commands.feed(data[index : index + READ_BYTES])
             has_blocks |= is_block
-            if has_blocks and not is_block and commands.count > count:
-                commands.forget_history()  # Redis has appended these commands, so they are not from that history.
+            if commands.count > count:
+                self._has_unchecked_tail = not is_block
+                if has_blocks and not is_block:
+                    commands.forget_history()  # Redis has appended these commands, so they are not from that history.
 
     def _adopt_id(self, entry: FileEntry, mark: bytes) -> None:
         """Require that all files have the same ID, and their original numbers. Redis's files record neither."""

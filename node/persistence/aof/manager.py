@@ -175,11 +175,10 @@ class AppendOnlyFile:
 
     def _select_header(self) -> bytes:
         """Return the SELECT that starts an empty file on a replica. On a primary, make the journal emit one."""
-        database = self.hooks.replication.link_database
-        if database is None:
+        if not self.context.state.is_replica:
             self._journal.database = -1
             return b""
-        return encode_command([b"SELECT", b"%d" % database])
+        return encode_command([b"SELECT", b"%d" % self.hooks.replication.stream_database])
 
     def next_file(self) -> None:
         """Switch to a new incremental file at the start of a rewrite. Raises OSError."""

@@ -21,7 +21,7 @@ from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
 from .blocks import encode_header
 from .directory import ID_AUX, PART_AUX
-from .writer import HISTORY_MARK
+from .writer import encode_history
 
 if TYPE_CHECKING:
     from .manager import AppendOnlyFile
@@ -110,8 +110,8 @@ class AofRewriter:
         replication, journal = self._file.hooks.replication, self._context.journal
         if not (replication.snapshot_id and (history := replication.history())):
             return b""
-        database = max(0, journal.database) if replication.link_database is None else replication.link_database
-        return encode_command([b"SELECT", b"%d" % database]) + HISTORY_MARK + b"%d %b\r\n" % (journal.offset, history)
+        select = encode_command([b"SELECT", b"%d" % replication.stream_database])
+        return select + encode_history(journal.offset, history)
 
     # -- Starting
 

@@ -33,6 +33,11 @@ _BLOCK: Final = Struct("QH")
 """The journal offset at the end of a block, and the size of its prefix."""
 
 
+def encode_history(offset: int, history: bytes) -> bytes:
+    """Return the annotation with the position of the commands that follow. Redis skips lines that start with `#`."""
+    return HISTORY_MARK + b"%d %b\r\n" % (offset, history)
+
+
 class AofWriter:
     """Appends to the file at `path`, starting with `header` if the file is empty.
 
@@ -70,8 +75,8 @@ class AofWriter:
         start, end, history = self.offset, self._journal.offset, self._replication.history()
         self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
         prefix = b"" if self.size else self._header
-        if history != self._history:  # Redis skips lines that start with `#`.
-            prefix += HISTORY_MARK + b"%d %b\r\n" % (start, history)
+        if history != self._history:
+            prefix += encode_history(start, history)
         if 0 < end - start <= WRITE_MAX_BYTES:
             data = self._read(start, end)
             prefix = self._annotate([prefix + data]) + prefix

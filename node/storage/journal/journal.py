@@ -63,7 +63,7 @@ class Journal:
         self.has_partial_transaction = False
         """Whether this replica failed within a transaction. Until a full sync, it serves no data and is not intact."""
         self.has_local_writes = False
-        """Whether clients may have written to this replica since its last full sync. The stream lacks such writes."""
+        """Whether this copy may have writes that the stream lacks: from clients of a replica, or an unchecked AOF."""
 
     def state_entries(self) -> list[list[bytes]]:
         """Return the entries that recreate the replicated state outside the keyspace."""

@@ -9,7 +9,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 
 from tests.support.processes import in_sync, wait_until
-from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
+from tests.support.simulated_processes import SimulatedProcesses, SimulatedServer, in_virtual_time
 
 pytestmark = pytest.mark.exhaustive
 
@@ -136,10 +136,14 @@ def test_keys_from_before_the_first_replica_outweigh_a_new_write(processes: Simu
     assert replica.call("DBSIZE") == 100
 
 
-@in_virtual_time
-def test_commands_that_redis_has_appended_to_an_aof_rule_out_a_partial_sync(processes: SimulatedProcesses) -> None:
+def let_redis_extend_a_replicas_aof(
+    processes: SimulatedProcesses, checksum: str
+) -> tuple[SimulatedServer, SimulatedServer]:
+    """Return a primary with n = 2, and its stopped replica, whose files also have x = 1."""
     primary = processes.node(**OPTIONS | {"repl_ping_replica_period": "3600"})
-    replica = processes.node(replicaof=f"{primary.host} {primary.port}", appendonly="yes", **OPTIONS)
+    replica = processes.node(
+        replicaof=f"{primary.host} {primary.port}", appendonly="yes", aof_checksum=checksum, **OPTIONS
+    )
     for _ in range(2):
         primary.call("INCR", "n")
         wait_until(lambda: in_sync(primary, replica), "the write is replicated")
@@ -148,10 +152,29 @@ def test_commands_that_redis_has_appended_to_an_aof_rule_out_a_partial_sync(proc
     foreign = b"*2\r\n$4\r\nINCR\r\n$1\r\nx\r\n"
     [(name, data)] = replica.read_files("*.incr.aof").items()
     replica.write_files({name: data + foreign})
+    return primary, replica
+
+
+@pytest.mark.parametrize("checksum", ["yes", "no"])
+@in_virtual_time
+def test_commands_that_redis_has_appended_rule_out_a_partial_sync(processes: SimulatedProcesses, checksum: str) -> None:
+    primary, replica = let_redis_extend_a_replicas_aof(processes, checksum)
     primary.call("INCR", "n")
     replica.start()
     wait_until(lambda: in_sync(primary, replica), "the replica follows")
     assert replica.call("MGET", "n", "x") == [b"3", None]
+    assert replica.info("replication")["set_aside_files"]
+
+
+@in_virtual_time
+def test_monitored_replica_keeps_keys_whose_position_is_unknown(processes: SimulatedProcesses) -> None:
+    primary, replica = let_redis_extend_a_replicas_aof(processes, "yes")
+    primary.kill()
+    replica.start()
+    replica.call("PUBLISH", HELLO_CHANNEL, "hello")
+    primary.start()
+    wait_until(lambda: replica.info("replication").get("sync_conflict") == "diverged", "the replica reconnects")
+    assert (replica.call("GET", "n"), primary.call("GET", "n")) == (b"2", None)
 
 
 @in_virtual_time

@@ -231,7 +231,7 @@ BUGS = {
     ),
     "replica-copies-a-restarted-primary": Bug(
         "replication.primary_link:PrimaryLink._make_claim",
-        "self._is_overruled",
+        "self._order is _Order.OPERATOR",
         "True",
         lambda settings: settings.has_sentinels and settings.persistence in ("none", "rdb"),
         "crash blackout",
