@@ -113,7 +113,7 @@ def _list_wrong_versions(run: Injection, node: Node, path: str) -> dict[str, Seq
 
 def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
     """If the node rejects the file, the operator puts the right one back."""
-    disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
+    disk, last_ready_s = node.machine.disk, node.ready_s
     if not node.is_ready or not (paths := _list_data_files(disk)):
         return
     has_aof = node.data.append_only.is_on
@@ -128,7 +128,7 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
         run.truth.on_files_changed(node)
     node.start()
     yield
-    is_rejected = node.ready_s < stopped_s or (node.is_ready and node.data.state.is_damaged)
+    is_rejected = node.ready_s == last_ready_s or (node.is_ready and node.data.state.is_damaged)
     if is_rejected and node not in run.world.retired and read_file(disk, path) == wrong:
         run.hit(node, detail="is undone")
         node.machine.cut_power()
@@ -142,14 +142,14 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
 @contextmanager
 def replacing_catalog(run: Injection, node: Node) -> Iterator[None]:
     """Delete or replace a stopped node's catalog. If the node does not start, the operator puts the right one back."""
-    disk, stopped_s = node.machine.disk, run.world.scheduler.now_s
+    disk, last_ready_s = node.machine.disk, node.ready_s
     original, copies = read_file(disk, CATALOG_FILE), _list_copies(run, CATALOG_FILE)
     _replace(run, node, CATALOG_FILE, {"deleted": [None], "copied": copies, "old": disk.overwritten[CATALOG_FILE]})
     files, node.may_exit = [read_file(disk, path) for path in (CATALOG_FILE, NODES_FILE)], True
     try:
         yield
     finally:
-        if node.ready_s < stopped_s and node not in run.world.retired:
+        if node.ready_s == last_ready_s and node not in run.world.retired:
             node.machine.cut_power()
             if [read_file(disk, path) for path in (CATALOG_FILE, NODES_FILE)] == files:
                 put_file(disk, CATALOG_FILE, original)
