@@ -16,6 +16,7 @@ from ..driver import CoreDriver
 
 PAUSE_MS: Final = 1000
 """How long a restarted node holds back all commands, including AUTH. It usually hears from a majority much sooner."""
+_ALSO_SHOW_DATA: Final = ("sync", "psync", "monitor", "cluster|getkeysinslot", "clusterscan")
 _CATCHING_UP: Final = CommandError("This node has not caught up with the cluster's catalog", "CLUSTERDOWN")
 
 
@@ -50,7 +51,7 @@ class CatchingUp:
         return self._blocking.pauses.has(PausePurpose.CATALOG)
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        uses_data = command.is_data_command or command.name in ("sync", "psync", "monitor")
+        uses_data = command.is_data_command or command.name in _ALSO_SHOW_DATA
         # Without a majority, an operator may have to flush and reset this node.
         is_operator = self._health.is_isolated and client.user.allows_any_command(b"cluster|reset")
         is_exempt = is_operator or self._is_paused or client.flags & CLIENT_PRIMARY  # A paused command returns here.
