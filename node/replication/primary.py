@@ -129,7 +129,7 @@ class PrimarySide:
 
     def estimate_offset(self) -> int:
         """Return about the least offset at which a server can have this many keys."""
-        return _SHORT_WRITE_BYTES * sum(map(len, self._context.keyspace.databases))
+        return _SHORT_WRITE_BYTES * self._replication.guard.count_keys()
 
     def close_backlog(self) -> None:
         """Free the backlog and take a new replication ID."""
@@ -161,7 +161,7 @@ class PrimarySide:
         if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
         guard, lineage = self._replication.guard, self._replication.lineage
-        is_redis = link.listening_port and not link.run_id and replid != self.identity.replid
+        is_redis = link.is_redis and replid != self.identity.replid
         claim = guard.infer_claim(lineage, replid, offset - 1) if is_redis else link.claim
         if claim:
             self.open_backlog()
@@ -195,6 +195,8 @@ class PrimarySide:
             return NO_REPLY
         if self._replication.hooks.shard and self._replication.hooks.shard.is_recovering:
             raise CommandError(_STILL_COMPARING, "NOMASTERLINK")
+        if link.is_redis and not answers_psync:  # Redis answers a rejected PSYNC with SYNC, which would bypass it.
+            raise CommandError("This master has rejected the replica's PSYNC, and so also rejects its SYNC")
         link.answers_psync = answers_psync
         if self._replication.hooks.shard and link.node_id:
             self._replication.hooks.shard.on_full_sync(link.node_id)
@@ -221,6 +223,8 @@ class PrimarySide:
 
     def _enter(self, link: ReplicaLink) -> None:
         link.enter(no_delay=not self._config.repl_disable_tcp_nodelay)
+        if link.is_redis:
+            self._replication.guard.on_redis_replica(self._replication.branches)
         for other in self.links.values():
             # It may be this replica's process from before a power cut. Another replica behind NAT acknowledges again.
             if link.run_id and other.address == link.address and other.replica != link.replica:

@@ -109,6 +109,11 @@ class ReplicaLink:
         return self.node_id or self.run_id or self
 
     @property
+    def is_redis(self) -> bool:
+        """Whether it is a Redis or Valkey server, and not one of ours or a tool."""
+        return bool(self.listening_port and self.accepts_psync2 and not self.run_id)
+
+    @property
     def name(self) -> str:
         """The replica's name in the log."""
         host, port = self.address

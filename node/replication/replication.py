@@ -329,7 +329,7 @@ class Replication:
                 self.guard.mark_monitored()
         if self.link is None:
             if not self.branches:
-                loaded = UNKNOWN_OFFSET if any(map(len, self.context.keyspace.databases)) else 0
+                loaded = UNKNOWN_OFFSET if self.guard.count_keys() else 0
                 self._set_branches((Branch.of(self.identity.replid, loaded, Cause.START),))
             if self.guard.is_monitored:
                 self.primary.open_backlog()
@@ -418,6 +418,7 @@ class Replication:
         self._journal.offset = transfer.offset
         self._set_branches(transfer.lineage.branches)
         self.guard.on_data_loaded(transfer.offset)
+        self.guard.has_redis_aof = False
         if MONITORED_AUX in transfer.aux:
             self.guard.mark_monitored()
         self.primary.disconnect_all("the data set was replaced")

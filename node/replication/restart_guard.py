@@ -8,6 +8,8 @@ so a replica of Redis does that itself. docs/guides/sentinel.md describes the ru
 from __future__ import annotations
 
 import logging
+import re
+from contextlib import suppress
 from pathlib import PurePath
 from typing import Final, NamedTuple
 
@@ -19,7 +21,16 @@ from ..execution.pubsub.channels import PubSub
 from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.errors import CommandError
-from .lineage import Branch, Cause, Conflict, Lineage, encode_branches, find_conflict, parse_branches, read_lineage
+from .lineage import (
+    Branches,
+    Cause,
+    Conflict,
+    Lineage,
+    encode_branches,
+    find_conflict,
+    parse_branches,
+    read_lineage,
+)
 
 log = logging.getLogger("pyredis")
 
@@ -29,6 +40,7 @@ MONITORED_AUX: Final = b"pyredis-monitored"
 AHEAD: Final = "ahead"
 """The state in a primary's INFO of a replica that should replace it."""
 REPLICAS_MAX: Final = 1024
+SERVED_LINEAGES_MAX: Final = 8
 
 _BEHIND_TEXT: Final = (
     "This master has restarted with less data than a replica, and waits for Sentinel to replace it. "
@@ -46,13 +58,18 @@ class Claim(NamedTuple):
     lineage: Lineage
     is_stray: bool = False
     can_lead: bool = True
+    keys: int = 0
 
     def encode(self) -> bytes:
         branches, offset = self.lineage
-        return b"%b %d %d %d" % (encode_branches(branches), offset, self.is_stray, self.can_lead)
+        return b"%b %d %d %d %d" % (encode_branches(branches), offset, self.is_stray, self.can_lead, self.keys)
 
-    def find_conflict(self, primary: Lineage, uptime_s: int) -> Conflict | None:
+    def find_conflict(self, primary: Lineage, *, uptime_s: int, keys: int, has_redis_aof: bool) -> Conflict | None:
+        """Compare with a primary that has this many keys, and may have loaded them from Redis's AOF."""
         conflict = find_conflict(primary, self.lineage, uptime_s=uptime_s, is_stray=self.is_stray)
+        # Redis's AOF has no position, so every start from it would look like a total loss. Only keys can be counted.
+        if not self.lineage.branches or (has_redis_aof and keys and not primary.is_related(self.lineage)):
+            return Conflict.DIVERGED if conflict and self.keys > 2 * keys else None
         return Conflict.DIVERGED if conflict and not self.can_lead else conflict
 
     def find_conflict_with_redis(self, text: str, *, is_promoted: bool) -> Conflict | None:
@@ -63,17 +80,19 @@ class Claim(NamedTuple):
             uptime_s = int(info["uptime_in_seconds"])
         except (KeyError, ValueError):
             return None
-        if ":keys=" in text and len(primary.branches) == 1:
-            if info.get("aof_enabled") == "1":
-                return None  # Redis's AOF has no offset, so every restart from it would look like a total loss.
+        if info.get("role") != "master":
+            return None
+        keys, is_first_branch = sum(map(int, re.findall(r":keys=(\d{1,19})", text))), len(primary.branches) == 1
+        if keys and is_first_branch:
             primary = primary._replace(offset=primary.offset + 1)  # Redis counts no writes until it has a replica.
-        return self.find_conflict(primary, uptime_s) if info.get("role") == "master" else None
+        has_aof = is_first_branch and info.get("aof_enabled") == "1"
+        return self.find_conflict(primary, uptime_s=uptime_s, keys=keys, has_redis_aof=has_aof)
 
 
 def parse_claim(text: bytes) -> Claim:
     try:
-        branches, offset, is_stray, can_lead = text.split(b" ", 3)
-        return Claim(Lineage(parse_branches(branches), int(offset)), is_stray == b"1", can_lead == b"1")
+        branches, offset, is_stray, can_lead, keys = text.split(b" ", 4)
+        return Claim(Lineage(parse_branches(branches), int(offset)), is_stray == b"1", can_lead == b"1", int(keys))
     except ValueError:
         raise CommandError("Invalid REPLCONF claim") from None
 
@@ -88,15 +107,22 @@ class RestartGuard:
 
     Attributes:
         ahead: The replicas that should replace this primary. While there are any, it serves no data.
+        has_redis_aof: Whether this process has loaded an AOF that Redis has written, and that has no position.
     """
 
     def __init__(self, context: NodeContext, pubsub: PubSub) -> None:
         self.ahead: list[tuple[str, int]] = []
+        self.has_redis_aof = False
         self._context = context
         self._pubsub = pubsub
         self._marker = PurePath(f"monitored-by-sentinel-{context.config.port or context.config.tls_port}")
         """A restarted replica syncs before any Sentinel has reconnected, so a file has to remind it."""
         self._was_monitored = self._is_saved = self._is_greeted = HOST.exists(self._marker)
+        self._served: list[Branches] = []
+        """The lineages that Redis replicas have copied. They remember only an ID, so the marker file has the rest."""
+        if self._was_monitored:
+            with suppress(OSError):
+                self._served = [*map(parse_branches, HOST.read_file(self._marker).split())]
         self._started_ms = self._written_offset = self._dirty = 0
 
     @property
@@ -110,7 +136,7 @@ class RestartGuard:
             return False
         is_news, self._is_greeted = not self._is_greeted, True
         try:
-            write_atomically(self._marker, ())
+            write_atomically(self._marker, [encode_branches(each) + b"\n" for each in self._served])
             self._is_saved = True
         except OSError as error:
             if is_news:
@@ -127,18 +153,31 @@ class RestartGuard:
             self._written_offset, self._dirty = self._context.journal.offset, self._context.keyspace.dirty
         return self._written_offset
 
+    def count_keys(self) -> int:
+        return sum(map(len, self._context.keyspace.databases))
+
+    def on_redis_replica(self, branches: Branches) -> None:
+        """Record what a Redis replica is about to copy. This server may crash before a data file has these IDs."""
+        if branches and branches not in self._served:
+            self._served, self._is_saved = [branches, *self._served][:SERVED_LINEAGES_MAX], False
+            if self.is_monitored:
+                self.mark_monitored()
+
     def infer_claim(self, own: Lineage, replid: str, offset: int) -> Claim | None:
-        """Return the claim of a Redis replica, if the arguments of its PSYNC are enough to compare the copies."""
-        claim = Claim(Lineage((Branch.of(replid),), offset))
-        # An unknown ID may be one that this server took after it saved the file that it has loaded.
-        loaded = max((branch.offset for branch in own.branches), default=0)
-        is_comparable = own.is_related(claim.lineage) or not loaded or (own.has_restarted and offset > loaded)
-        return claim if self._was_monitored and is_comparable else None
+        """Return the claim of a Redis replica, if this server knows the history of the ID in its PSYNC."""
+        for branches in (own.branches, *self._served) if self._was_monitored else ():
+            for count, branch in enumerate(branches, 1):
+                if replid.startswith(branch.id):
+                    return Claim(Lineage(branches[:count], offset))
+        return None
 
     def admit_replica(self, own: Lineage, address: tuple[str, int], claim: Claim | None) -> None:
         """Check a replica that asks for a sync, and raise CommandError if it must keep its data."""
         uptime_s = 0 if self.ahead else (self._context.clock.monotonic_ms - self._started_ms) // 1000
-        conflict = claim.find_conflict(own._replace(offset=self.update_written_offset()), uptime_s) if claim else None
+        conflict = None
+        if claim:
+            own, keys = own._replace(offset=self.update_written_offset()), self.count_keys()
+            conflict = claim.find_conflict(own, uptime_s=uptime_s, keys=keys, has_redis_aof=self.has_redis_aof)
         if conflict is None and address in self.ahead:  # It has lost its data, or an operator has given that up.
             self._set_ahead([each for each in self.ahead if each != address])
         elif conflict is Conflict.BEHIND and address not in self.ahead and not self._context.state.is_replica:

@@ -222,6 +222,8 @@ class Loader:
         if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
             self.replication.restore(replid.decode(), int(offset), int(database), branches or aux.get(LINEAGE_AUX, b""))
             self._journal_expired(load)
+        elif isinstance(load, AofLoad):
+            self.replication.guard.has_redis_aof = load.may_be_from_redis
 
     def _journal_expired(self, load: FileLoad | AofLoad) -> None:
         """Delete the keys that the load has skipped as expired from the replicas and the AOF, which still have them."""

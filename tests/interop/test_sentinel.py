@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from contextlib import suppress
 from functools import partial
 
@@ -111,6 +112,22 @@ def test_primary_that_restarts_empty_is_replaced(
     wait_until(lambda: any("restarted with less" in each.log() for each in group.servers), "a replica reconnects")
     with impatient(group.sentinels):
         assert group.wait_until_stable().call("GET", "k") == b"v"
+
+
+@pytest.mark.requires(REDIS)
+def test_redis_replica_that_has_diverged_keeps_its_data(processes: Processes) -> None:
+    primary = processes.node(repl_diskless_sync_delay="0")
+    primary.call("PUBLISH", "__sentinel__:hello", "hello")
+    replica = processes.redis_8(replicaof=f"127.0.0.1 {primary.port}")
+    primary.call("SET", "old", 1)
+    wait_until(lambda: replica.call("GET", "old"), "replication")
+    replica.kill(signal.SIGSTOP)
+    primary.kill()
+    primary.start()
+    primary.call("SET", "new", "x" * 10_000)
+    replica.kill(signal.SIGCONT)
+    wait_until(lambda: "rejects its SYNC" in replica.log(), "the replica has tried both commands")
+    assert replica.call("KEYS", "*") == [b"old"]
 
 
 @pytest.mark.requires(REDIS)

@@ -73,6 +73,11 @@ class AofLoad:
         self._has_unchecked_tail = False
         """Whether the last commands have no checksum, so that Redis or an editor may have written them."""
 
+    @property
+    def may_be_from_redis(self) -> bool:
+        """Whether anything has been loaded whose end lacks the annotations of a node."""
+        return self._has_unchecked_tail or (self.bytes_total > 0 and self._first_with_id is None)
+
     def steps(self) -> Iterator[int]:
         """Load the files, yielding the number of keys or commands after each step. Raises LoadError."""
         self._files.read()

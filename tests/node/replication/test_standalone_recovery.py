@@ -6,6 +6,7 @@ import signal
 
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.protocol.resp import Argument, encode_command, to_args
 from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 
 from tests.support.processes import in_sync, wait_until
@@ -148,6 +149,7 @@ def let_redis_extend_a_replicas_aof(
         primary.call("INCR", "n")
         wait_until(lambda: in_sync(primary, replica), "the write is replicated")
         wait_until(lambda: replica.info("persistence")["aof_rewrite_in_progress"] == "0", "the AOF is complete")
+    replica.call("PUBLISH", HELLO_CHANNEL, "hello")
     replica.kill(signal.SIGTERM)
     foreign = b"*2\r\n$4\r\nINCR\r\n$1\r\nx\r\n"
     [(name, data)] = replica.read_files("*.incr.aof").items()
@@ -171,20 +173,46 @@ def test_monitored_replica_keeps_keys_whose_position_is_unknown(processes: Simul
     primary, replica = let_redis_extend_a_replicas_aof(processes, "yes")
     primary.kill()
     replica.start()
-    replica.call("PUBLISH", HELLO_CHANNEL, "hello")
     primary.start()
     wait_until(lambda: replica.info("replication").get("sync_conflict") == "diverged", "the replica reconnects")
     assert (replica.call("GET", "n"), primary.call("GET", "n")) == (b"2", None)
 
 
+@pytest.mark.parametrize(("saved", "state"), [(4, "sync_conflict:diverged"), (9, "master_link_status:up")])
+@in_virtual_time
+def test_primary_that_starts_from_redis_aof_is_copied_unless_it_lacks_most_keys(
+    processes: SimulatedProcesses, saved: int, state: str
+) -> None:
+    primary = processes.node(appendonly="yes", **OPTIONS)
+    replica = processes.node(replicaof=f"{primary.host} {primary.port}", **OPTIONS)
+    primary.call("MSET", *range(20))
+    wait_until(lambda: in_sync(primary, replica), "the replica follows")
+    replica.call("PUBLISH", HELLO_CHANNEL, "hello")
+    primary.kill(signal.SIGTERM)
+    [(name, data)] = primary.read_files("*.incr.aof").items()
+    primary.write_files({name: data + encode_command(to_args(["DEL", *range(2 * saved, 20)]))})
+    wait_until(lambda: replica.info("replication")["master_link_status"] == "down", "the replica notices")
+    primary.start()
+    wait_until(lambda: state.encode() in replica.call("INFO"), "the replica reconnects")
+    assert primary.call("DBSIZE") == saved
+
+
 @in_virtual_time
 def test_redis_replica_keeps_what_was_written_under_an_id_that_was_never_saved(processes: SimulatedProcesses) -> None:
+    def ask_as_redis(*command: Argument) -> bytes:
+        with primary.connect() as redis:
+            redis.call("REPLCONF", "listening-port", 6380, "capa", "eof", "capa", "psync2")
+            return redis.call(*command)
+
     primary = processes.node(**OPTIONS)
     for command in (("PUBLISH", HELLO_CHANNEL, "hello"), ("SET", "saved", 1), ("SAVE",)):
         primary.call(*command)
     primary.kill()
     primary.start()
-    with primary.connect() as redis:
-        redis.call("REPLCONF", "listening-port", 6380)
-        with pytest.raises(ResponseError, match="DIVERGED"):
-            redis.call("PSYNC", "f" * 40, 1000)
+    _, replid, _ = ask_as_redis("PSYNC", "f" * 40, 1000).split()  # An ID of its own, as after an aborted promotion
+    primary.kill()
+    primary.start()
+    with pytest.raises(ResponseError, match="rejects its SYNC"):
+        ask_as_redis("SYNC")
+    with pytest.raises(ResponseError, match="BEHIND"):
+        ask_as_redis("PSYNC", replid, 1000)
