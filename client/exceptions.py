@@ -37,7 +37,7 @@ class UnansweredConnectionError(UnansweredError, redis_exceptions.ConnectionErro
 
 
 class UnansweredTimeoutError(UnansweredError, redis_exceptions.TimeoutError):
-    """No complete reply arrived within `socket_timeout`, or no connection within `socket_connect_timeout`."""
+    """A node was silent for `socket_timeout`, or accepted no connection within `socket_connect_timeout`."""
 
 
 def to_public_error(error: ClientError) -> Exception:

@@ -10,25 +10,64 @@ import asyncio
 import socket
 from asyncio.proactor_events import BaseProactorEventLoop
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from math import inf
 from typing import Any
 
 from ..api.ring import RingCore
-from ..core.effects import Batch
+from ..core.effects import Batch, Listen
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
-from ..transport.options import ClientOptions
-from ..transport.push_connection import PushConnection
+from ..transport import clock
+from ..transport.options import ClientOptions, is_ip_address
+from ..transport.process_local import ProcessLocal
 from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
 from .client import AsyncClusterClient
+
+_RESOLVERS = ProcessLocal(lambda: ThreadPoolExecutor(thread_name_prefix="pyredis-resolver"))
+"""The application may keep the event loop's default executor busy."""
+
+
+def _call_later(delay_ms: float, callback: Callable[[], object]) -> asyncio.TimerHandle | clock.ThreadTimer | None:
+    if delay_ms == inf:
+        return None
+    loop = asyncio.get_running_loop()
+    if clock.is_mocked():
+        return clock.ThreadTimer(delay_ms, callback, loop.call_soon_threadsafe)
+    return loop.call_later(delay_ms / 1000, callback)
+
+
+async def _wait(future: asyncio.Future[Any], timeout_ms: float) -> bool:
+    """Return whether a future is done within the time. It is never cancelled."""
+    ended = asyncio.Event()
+    future.add_done_callback(lambda _: ended.set())
+    timer = _call_later(timeout_ms, ended.set)
+    try:
+        await ended.wait()
+    finally:
+        if timer is not None:
+            timer.cancel()
+    return future.done()
+
+
+@asynccontextmanager
+async def _timeout(timeout_ms: float) -> AsyncIterator[None]:
+    async with asyncio.timeout(None) as scope:
+        timer = _call_later(timeout_ms, lambda: scope.reschedule(-inf))
+        try:
+            yield
+        finally:
+            if timer is not None:
+                timer.cancel()
 
 
 class AsyncioWire(Wire):
     """A wire that reads from an event-loop callback while a request is waiting."""
 
-    __slots__ = ("_fd", "_is_reading", "_loop", "_waiter")
+    __slots__ = ("_active_s", "_fd", "_is_reading", "_loop", "_timer", "_waiter")
 
     def __init__(self, sock: socket.socket | TlsSocket, address: Address, options: ClientOptions) -> None:
         super().__init__(sock, address, decode_responses=options.decodes_on_connection, keepalive=options.keepalive)
@@ -36,6 +75,9 @@ class AsyncioWire(Wire):
         self._fd = sock.fileno()
         self._is_reading = False
         self._waiter: asyncio.Future[None] | None = None
+        self._timer: asyncio.TimerHandle | clock.ThreadTimer | None = None
+        self._active_s = -inf
+        """When a part of an exchange was last sent or received."""
 
     def begin(self, payload: bytes, expected: int) -> None:
         """Start an exchange. The event loop sends the rest of the payload and reads the replies."""
@@ -59,10 +101,13 @@ class AsyncioWire(Wire):
         try:
             if self.on_readable():
                 waiter.set_result(None)
+            else:
+                self._active_s = clock.monotonic()
         except ClientError as error:
             _fail(waiter, error)
 
     def _on_write_ready(self) -> None:
+        self._active_s = clock.monotonic()
         try:
             self.on_writable()
         except ClientError as error:
@@ -74,18 +119,18 @@ class AsyncioWire(Wire):
         """Wait for all expected replies, or raise TransportError."""
         waiter = self._waiter
         assert waiter is not None, "begin() must be called first"
-        timer = None
-        if timeout_ms != inf:
-            timer = self._loop.call_later(timeout_ms / 1000, self._expire, waiter, timeout_ms)
+        self._timer = _call_later(timeout_ms, partial(self._expire, waiter, timeout_ms))
         try:
             await waiter
         finally:
             self._waiter = None
-            if timer is not None:
-                timer.cancel()
+            if self._timer is not None:
+                self._timer.cancel()
 
     def _expire(self, waiter: asyncio.Future[None], timeout_ms: float) -> None:
-        if not waiter.done():
+        if (left_ms := timeout_ms - (clock.monotonic() - self._active_s) * 1000) > 0:
+            self._timer = _call_later(left_ms, partial(self._expire, waiter, timeout_ms))
+        elif not waiter.done():
             _fail(waiter, self.close_as_timed_out(timeout_ms))
 
     @contextmanager
@@ -154,7 +199,7 @@ class AsyncioSemaphore:
         waiter = asyncio.get_running_loop().create_future()
         self._waiters[waiter] = None
         try:
-            await asyncio.wait([waiter], timeout=wait_ms / 1000)
+            await _wait(waiter, wait_ms)
         except asyncio.CancelledError:
             if waiter.done():
                 self.put(True)
@@ -173,7 +218,7 @@ class AsyncioBackend:
         await asyncio.sleep(0)
 
     async def sleep(self, duration_ms: float) -> None:
-        await asyncio.sleep(duration_ms / 1000)
+        await _wait(asyncio.get_running_loop().create_future(), duration_ms)
 
     async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
         if isinstance(asyncio.get_running_loop(), BaseProactorEventLoop):
@@ -184,8 +229,7 @@ class AsyncioBackend:
         host, port = address
         limit_ms = options.connect_timeout_ms
         try:
-            async with asyncio.timeout(None if limit_ms == inf else limit_ms / 1000):
-                sock = await _connect(host, port, options)
+            sock = await _connect(host, port, options)
         except TimeoutError as error:
             raise RequestTimeoutError(f"no connection to {host}:{port} within {limit_ms:.0f} ms") from error
         except OSError as error:
@@ -205,31 +249,41 @@ class AsyncioBackend:
             except ClientError as error:
                 batch.error, batch.replies = error, wire.replies
 
-    async def listen(self, connections: list[PushConnection], timeout_ms: float) -> None:
+    async def listen(self, effect: Listen) -> None:
+        connections = effect.connections
         for connection in connections:
             connection.send()
         if not any(connection.wire.closed for connection in connections):
             ready = asyncio.get_running_loop().create_future()
-            with ExitStack() as watches:
+            with ExitStack() as watches, effect.wakeup.calling(ready.cancel):
                 for connection in connections:
                     assert isinstance(connection.wire, AsyncioWire)
                     watches.enter_context(connection.wire.watch(ready))
-                await asyncio.wait([ready], timeout=None if timeout_ms == inf else timeout_ms / 1000)
+                await _wait(ready, effect.timeout_ms)
         for connection in connections:
             if connection.error is None:
                 connection.receive()
 
 
+async def _resolve(host: str, port: int, timeout_ms: float) -> Sequence[tuple[Any, ...]]:
+    resolve = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
+    if is_ip_address(host):
+        return resolve()
+    async with _timeout(timeout_ms):
+        return await asyncio.get_running_loop().run_in_executor(_RESOLVERS.get(), resolve)
+
+
 async def _connect(host: str, port: int, options: ClientOptions) -> socket.socket | TlsSocket:
-    """Open a socket and complete the TLS handshake, if any."""
+    """Open a socket and complete the TLS handshake, if any. Each of the host's addresses gets the whole timeout."""
     loop = asyncio.get_running_loop()
     failure = OSError(f"no address for {host}")
-    for family, kind, protocol, _, where in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+    for family, kind, protocol, _, where in await _resolve(host, port, options.connect_timeout_ms):
         raw = socket.socket(family, kind, protocol)
         raw.setblocking(False)
         try:
-            await loop.sock_connect(raw, where)
-            return raw if options.tls is None else await _start_tls(raw, host, options)
+            async with _timeout(options.connect_timeout_ms):
+                await loop.sock_connect(raw, where)
+                return raw if options.tls is None else await _start_tls(raw, host, options)
         except OSError as error:
             raw.close()
             failure = error

@@ -4,20 +4,39 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import Any, Final
 
 import trio
 
 from ..api.ring import RingCore
-from ..core.effects import Batch
+from ..core.effects import Batch, Listen
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
+from ..transport import clock
 from ..transport.options import ClientOptions
-from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
 from .client import AsyncClusterClient
+
+NEXT_ADDRESS_MS: Final = 250.0
+"""How long a silent address delays the attempt on a host's next one (RFC 8305)."""
+
+
+def _move_on_after(timeout_ms: float) -> AbstractContextManager[trio.CancelScope]:
+    if clock.is_mocked() or hasattr(trio.lowlevel.current_clock(), "jump"):  # That is a `MockClock`.
+        return _move_on_after_real_time(timeout_ms)
+    return trio.move_on_after(timeout_ms / 1000)
+
+
+@contextmanager
+def _move_on_after_real_time(timeout_ms: float) -> Iterator[trio.CancelScope]:
+    with trio.CancelScope() as scope:
+        timer = clock.ThreadTimer(timeout_ms, scope.cancel, trio.lowlevel.current_trio_token().run_sync_soon)
+        try:
+            yield scope
+        finally:
+            timer.cancel()
 
 
 class TrioWire(Wire):
@@ -43,7 +62,7 @@ class TrioSemaphore:
             self._semaphore.acquire_nowait()
             return True
         except trio.WouldBlock:
-            with trio.move_on_after(wait_ms / 1000) as scope:
+            with _move_on_after(wait_ms) as scope:
                 await self._semaphore.acquire()
             return not scope.cancelled_caught
 
@@ -57,30 +76,31 @@ class TrioBackend:
         await trio.lowlevel.checkpoint()
 
     async def sleep(self, duration_ms: float) -> None:
-        await trio.sleep(duration_ms / 1000)
+        with _move_on_after(duration_ms):
+            await trio.sleep_forever()
 
     async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
-        host, port = address
+        (host, port), limit_ms = address, options.connect_timeout_ms
         try:
-            with trio.fail_after(options.connect_timeout_ms / 1000):
-                stream = await trio.open_tcp_stream(host, port)
+            with _move_on_after(limit_ms) as scope:
+                delay_s = min(NEXT_ADDRESS_MS, limit_ms / 4) / 1000
+                stream = await trio.open_tcp_stream(host, port, happy_eyeballs_delay=delay_s)
                 sock = await _detach_socket(stream, host, options.tls)
-        except trio.TooSlowError as error:
-            raise RequestTimeoutError(
-                f"no connection to {host}:{port} within {options.connect_timeout_ms:.0f} ms"
-            ) from error
         except OSError as error:
             raise ConnectionLostError(f"can't connect to {host}:{port}: {error.strerror or error}") from error
+        if scope.cancelled_caught:
+            raise RequestTimeoutError(f"no connection to {host}:{port} within {limit_ms:.0f} ms")
         return TrioWire(sock, address, decode_responses=options.decodes_on_connection, keepalive=options.keepalive)
 
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
-        with trio.move_on_after(timeout_ms / 1000):
-            if wire.wants_write:
-                await _send_and_receive(wire)
-            else:
-                await _receive(wire)
-            return wire.replies
-        raise wire.close_as_timed_out(timeout_ms)
+        while True:
+            with _move_on_after(timeout_ms) as scope:
+                await (_wait_for_any([wire]) if wire.wants_write else trio.lowlevel.wait_readable(wire.sock))
+            if scope.cancelled_caught:
+                raise wire.close_as_timed_out(timeout_ms)
+            wire.on_writable()
+            if wire.on_readable():
+                return wire.replies
 
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
 
@@ -94,16 +114,13 @@ class TrioBackend:
             for wire, batch in exchanges:
                 nursery.start_soon(finish_one, wire, batch)
 
-    async def listen(self, connections: list[PushConnection], timeout_ms: float) -> None:
+    async def listen(self, effect: Listen) -> None:
+        connections = effect.connections
         for connection in connections:
             connection.send()
         if not any(connection.wire.closed for connection in connections):
-            with trio.move_on_after(timeout_ms / 1000):
-                async with trio.open_nursery() as nursery:
-                    for connection in connections:
-                        nursery.start_soon(_wait, trio.lowlevel.wait_readable, connection, nursery.cancel_scope)
-                        if connection.wire.wants_write:
-                            nursery.start_soon(_wait, trio.lowlevel.wait_writable, connection, nursery.cancel_scope)
+            with _move_on_after(effect.timeout_ms) as scope, effect.wakeup.calling(scope.cancel):
+                await _wait_for_any([connection.wire for connection in connections])
         for connection in connections:
             if connection.error is None:
                 connection.receive()
@@ -125,43 +142,20 @@ async def _detach_socket(stream: trio.SocketStream, host: str, tls: ssl.SSLConte
     return tls_socket
 
 
-async def _receive(wire: Wire) -> None:
-    while True:
-        await trio.lowlevel.wait_readable(wire.sock)
-        if wire.on_readable():
-            return
+async def _wait_for_any(wires: list[Wire]) -> None:
+    """Wait until a wire can receive, or can send more of its payload."""
 
-
-async def _send_and_receive(wire: Wire) -> None:
-    failures: list[ClientError] = []
-
-    async def send_rest() -> None:
-        try:
-            while wire.wants_write:
-                await trio.lowlevel.wait_writable(wire.sock)
-                wire.on_writable()
-        except ClientError as error:
-            failures.append(error)
-        except trio.ClosedResourceError:
-            return  # the receiver reports the failure
+    async def wait(until: Callable[[Any], Awaitable[None]], wire: Wire) -> None:
+        with suppress(trio.ClosedResourceError):  # Another task has closed it, which the next read reports.
+            if not wire.closed:
+                await until(wire.sock)
+        nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(send_rest)
-        try:
-            await _receive(wire)
-        except ClientError as error:
-            failures.append(error)
-        except trio.ClosedResourceError:
-            pass  # the sender reports the failure
-        nursery.cancel_scope.cancel()
-    if failures:
-        raise failures[0]
-
-
-async def _wait(until: Callable[[Any], Awaitable[None]], connection: PushConnection, others: trio.CancelScope) -> None:
-    with suppress(trio.ClosedResourceError):  # closed by another task; `receive` reports it
-        await until(connection.wire.sock)
-    others.cancel()
+        for wire in wires:
+            nursery.start_soon(wait, trio.lowlevel.wait_readable, wire)
+            if wire.wants_write:
+                nursery.start_soon(wait, trio.lowlevel.wait_writable, wire)
 
 
 class TrioClusterClient(AsyncClusterClient):

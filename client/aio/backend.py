@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from ..core.effects import Batch
+from ..core.effects import Batch, Listen
 from ..transport.options import ClientOptions
 from ..transport.pool import Permits
-from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
 
 
@@ -37,11 +36,12 @@ class Backend(Protocol):
     async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
         """Complete the exchange started by `wire.begin` and return its replies, or raise TransportError.
 
-        Sending and receiving are concurrent, so a large pipeline cannot deadlock.
+        Sending and receiving are concurrent, so a large pipeline cannot deadlock. The timeout starts again whenever
+        bytes are sent or received.
         """
 
     async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
         """Complete several exchanges concurrently, and store the replies or error in each batch."""
 
-    async def listen(self, connections: list[PushConnection], timeout_ms: float) -> None:
+    async def listen(self, effect: Listen) -> None:
         """Perform the `Listen` effect. Cancellation loses no data."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import inspect
 import uuid
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from math import inf
 from types import TracebackType
 from typing import Any, ClassVar, Literal, Self, TypeVar
 
@@ -18,13 +20,15 @@ from ..api.base import ClientCore
 from ..api.pipeline import CommandQueue
 from ..api.pubsub import SubscriberCore
 from ..api.scripts import AsyncScript
-from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep
+from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep, Wakeup
 from ..core.operations import Operation
+from ..core.pubsub_state import Message
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
 from ..transport.pool import PooledConnection
-from .backend import Backend
+from ..transport.process_local import ProcessLocal
+from .backend import Backend, Semaphore
 from .pool import TaskPools
 
 T = TypeVar("T")
@@ -191,7 +195,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
-            await self._backend.listen(effect.connections, effect.timeout_ms)
+            await self._backend.listen(effect)
         elif isinstance(effect, Send):
             for connection in effect.connections:
                 connection.send()
@@ -276,35 +280,66 @@ class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  #
         await self.reset()
 
 
+@dataclass
+class _Turns:
+    """A subscriber's operations queue for `in_use`. `reader` makes the task that waits for messages queue again."""
+
+    in_use: Semaphore
+    reader: Wakeup | None = None
+
+
 class AsyncPubSub(SubscriberCore):
     """A subscriber, created by `AsyncClusterClient.pubsub`. Leaving an `async with` block closes it.
 
-    Await its subscribe and unsubscribe methods. Only one task may use it at a time, but any task may call `aclose`.
-    Cancelling `get_message` loses no message.
+    Await its subscribe and unsubscribe methods. One task at a time may wait for messages. Any task may subscribe,
+    unsubscribe or call `aclose` meanwhile. Cancelling `get_message` loses no message.
     """
 
     _client: AsyncClusterClient
 
+    def __init__(
+        self, client: AsyncClusterClient, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False
+    ) -> None:
+        super().__init__(client, node, ignore_subscribe_messages=ignore_subscribe_messages)
+        self._turns = ProcessLocal(lambda: _Turns(client._backend.create_semaphore(1)))
+
     async def _run(self, operation: Operation[Any]) -> Any:
-        in_use = self._listener.in_use
-        if not in_use.acquire(blocking=False):
-            raise to_public_error(ClientError("another task is using this subscription"))
+        await self._client._backend.checkpoint()
+        if reader := self._turns.get().reader:
+            reader.set()
+        return await self._run_alone(operation)
+
+    async def _run_alone(self, operation: Operation[T]) -> T:
+        in_use = self._turns.get().in_use
+        permit = await in_use.take(inf)
         try:
-            # Check for cancellation before taking a message, which would otherwise be lost.
-            await self._client._backend.checkpoint()
             return await self._client.run(operation)
         finally:
-            operation.close()
-            in_use.release()
+            in_use.put(permit)
+
+    async def _read(self, until_ms: float, skip_confirmations: bool) -> Message | None:
+        # Check for cancellation before taking a message, which would otherwise be lost.
+        await self._client._backend.checkpoint()
+        if (turns := self._turns.get()).reader:
+            raise to_public_error(ClientError("another task is waiting for a message of this subscription"))
+        try:
+            while True:
+                wakeup = turns.reader = Wakeup()
+                message = await self._run_alone(self._next(until_ms, wakeup, skip_confirmations=skip_confirmations))
+                if message is not None or not wakeup.is_set or self._deadline_ms(0) >= until_ms:
+                    return message
+        finally:
+            turns.reader = None
 
     async def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
     ) -> dict[str, Any] | None:
         """Wait for the next message. See `PubSub.get_message`. Handlers may be async."""
-        message = await self._run(self._next(timeout, ignore_subscribe_messages))
-        handler = None if message is None else self._handler_of(message)
-        if handler is None:
-            return None if message is None else self._as_dict(message)
+        message = await self._read(self._deadline_ms(timeout), ignore_subscribe_messages)
+        if message is None:
+            return None
+        if (handler := self._handler_of(message)) is None:
+            return self._as_dict(message)
         outcome = handler(self._as_dict(message))
         if inspect.isawaitable(outcome):
             await outcome

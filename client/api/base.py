@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
@@ -19,6 +18,7 @@ from ..core.routing import ALL_NODES, PRIMARIES, REPLICAS, Router
 from ..core.scan import ScanState, scan_options
 from ..core.sentinel import SentinelRouter
 from ..protocol.resp import Argument
+from ..transport import clock
 from ..transport.options import DEFAULT_PORT, ClientOptions, ClientSettings, parse_url, seed_addresses
 from ..transport.socket_stream import Address
 from .codec import Codec
@@ -59,7 +59,10 @@ class ClientCore(MultiSlotCommands, ModuleNamespaces, ABC):
         startup_nodes: Iterable[str | Address | ClusterNode] = (),
         **options: Unpack[ClientSettings],
     ) -> None:
-        self.options = ClientOptions.from_keywords(options)
+        url_options: dict[str, Any] = {}
+        if host and "://" in host:
+            (host, port), url_options = parse_url(host, port)
+        self.options = ClientOptions.from_keywords(options | url_options)
         retry = None if self.options.retry is None else RedisPyRetry(self.options.retry)
         seeds = seed_addresses(host, port, startup_nodes)
         if not self.options.sentinels:
@@ -101,7 +104,7 @@ class ClientCore(MultiSlotCommands, ModuleNamespaces, ABC):
     @staticmethod
     def _clock_ms() -> float:
         # Not Trio's clock, which has another offset in each `trio.run`.
-        return time.monotonic() * 1000
+        return clock.monotonic() * 1000
 
     @abstractmethod
     def _open_pools(self) -> None:

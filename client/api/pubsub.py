@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from redis.cluster import ClusterNode
 
+from ..core.effects import Wakeup
 from ..core.operations import Operation
 from ..core.pubsub_operations import Listener
 from ..core.pubsub_state import CHANNEL, PATTERN, SHARD_CHANNEL, Message, Topic, to_topics
@@ -64,7 +65,7 @@ class SubscriberCore:
         return bool(self._listener.state.groups) and not self._listener.closed
 
     def _run(self, operation: Operation[Any]) -> Any:
-        """Run an operation, allowing only one at a time. Return its result or an awaitable of it."""
+        """Run an operation, while a caller that waits for messages pauses. Return its result or an awaitable of it."""
         raise NotImplementedError
 
     def subscribe(self, *channels: Argument, **handlers: Handler) -> Any:
@@ -108,13 +109,15 @@ class SubscriberCore:
         """Unsubscribe from the given shard channels, or from all shard channels if none is given."""
         return self._run(self._listener.unsubscribe(self._topics(SHARD_CHANNEL, channels), SHARD_CHANNEL))
 
-    def _next(self, timeout_s: float | None, ignore_subscribe_messages: bool) -> Operation[Message | None]:
-        """Return the next message, or None on timeout."""
+    def _deadline_ms(self, timeout_s: float | None) -> float:
+        return inf if timeout_s is None else self._client.operations.clock_ms() + timeout_s * 1000
+
+    def _next(self, until_ms: float, wakeup: Wakeup, *, skip_confirmations: bool) -> Operation[Message | None]:
+        """Return the next message, or None on timeout or once `wakeup` is set."""
         clock_ms = self._client.operations.clock_ms
-        until_ms = inf if timeout_s is None else clock_ms() + timeout_s * 1000
         while True:
-            message = yield from self._listener.next_message(max(until_ms - clock_ms(), 0.0))
-            if message is None or not ignore_subscribe_messages or message.kind in _PREFIXES:
+            message = yield from self._listener.next_message(max(until_ms - clock_ms(), 0.0), wakeup)
+            if message is None or not skip_confirmations or message.kind in _PREFIXES:
                 return message
 
     def _handler_of(self, message: Message) -> Handler | None:

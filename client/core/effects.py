@@ -6,8 +6,9 @@ never raises into the operation.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..protocol.errors import ClientError
@@ -19,6 +20,7 @@ class Batch:
     """Encoded commands for one node, and their replies.
 
     Attributes:
+        timeout_ms: How long the exchange may go without sending or receiving a byte.
         lease: A connection from `Lease` to use instead of a pooled one.
         replies: The replies that arrived.
         error: Why fewer than `count` replies arrived.
@@ -87,12 +89,34 @@ class Open:
     error: ClientError | None = None
 
 
+class Wakeup:
+    """Lets another task end a `Listen` early. The driver waits inside `calling`."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._callback: Callable[[], object] | None = None
+
+    def set(self) -> None:
+        self.is_set = True
+        if self._callback:
+            self._callback()
+
+    @contextmanager
+    def calling(self, callback: Callable[[], object]) -> Iterator[None]:
+        self._callback = callback
+        try:
+            yield
+        finally:
+            self._callback = None
+
+
 @dataclass(slots=True)
 class Listen:
-    """Flush the connections, and wait until one of them receives data or fails."""
+    """Flush the connections, and wait until one of them receives data or fails, or until `wakeup` is set."""
 
     connections: list[PushConnection]
     timeout_ms: float
+    wakeup: Wakeup = field(default_factory=Wakeup)
 
 
 @dataclass(slots=True)

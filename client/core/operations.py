@@ -143,7 +143,7 @@ class Operations:
                 yield Retain([address])
                 return None
             if isinstance(reply, TransportError):
-                router.suspect(address, self.clock_ms())
+                router.on_refresh_unanswered(address, self.clock_ms())
             if isinstance(reply, ClientError):
                 failure = reply
                 continue
@@ -333,13 +333,13 @@ class Operations:
         is a success.
         """
         args, router = command.args, self.router
-        spec = FAST_PATH_COMMANDS.get(args[0])
-        if spec is None or len(args) < 2 or command.nodes is not None or router.is_stale:
+        spec, now_ms = FAST_PATH_COMMANDS.get(args[0]), self.clock_ms()
+        if spec is None or len(args) < 2 or command.nodes is not None or router.is_stale(now_ms):
             return None
         request = Request(
             encode_command(args), slot=key_slot(args[1]), replica=spec.replica, repeatable=spec.repeatable
         )
-        target = router.choose(request, self.clock_ms())
+        target = router.choose(request, now_ms)
         return request, Batch(target, request.payload, 1, router.options.request_timeout_ms)
 
     def resume(self, command: Command, request: Request, batch: Batch) -> Operation[Any]:
@@ -422,12 +422,13 @@ class Operations:
         held: set[Request] = set()
         while True:
             if begun is None:
-                batches, groups = self._group(ready, deadline_ms - now_ms)
+                batches, groups = self._group(ready)
                 yield Exchange(batches)
             else:
                 (batches, groups), begun = begun, None
             now_ms = clock_ms()
             pending, later = self._dispatch_replies(batches, groups, now_ms)
+            yield from self._reconnect_stale_names()
             if len(requests) > 1 and (pending or held):
                 pending = select_retries(requests, held.union(pending))
                 delayed = set(later)
@@ -451,6 +452,12 @@ class Operations:
                 message = f"an unanswered write could not be repeated: {request.reply}"
                 request.reply = ConnectionLostError(message, maybe_applied=True)
 
+    def _reconnect_stale_names(self) -> Operation[None]:
+        router = self.router
+        if router.stale_names:
+            stale, router.stale_names = router.stale_names, set()
+            yield Retain([node for node in router.slots.nodes() if node not in stale])
+
     def _route(self, requests: list[Request], now_ms: float) -> None:
         """Choose each request's node. A slot's primary is chosen once, as another thread may update the slot map."""
         router = self.router
@@ -461,7 +468,7 @@ class Operations:
             if request.fixed is None and not (uses_replicas and request.replica):
                 request.target = primaries.setdefault(request.slot, target)
 
-    def _group(self, requests: list[Request], left_ms: float) -> tuple[list[Batch], list[list[Request]]]:
+    def _group(self, requests: list[Request]) -> tuple[list[Batch], list[list[Request]]]:
         """Return one batch per node and the requests in each batch, in order."""
         by_node: dict[Address, list[Request]] = {}
         for request in requests:
@@ -473,7 +480,7 @@ class Operations:
             else:
                 group.append(request)
         batches = []
-        limit_ms = min(self.router.options.request_timeout_ms, max(left_ms, 1.0))
+        limit_ms = self.router.options.request_timeout_ms
         for target, group in by_node.items():
             payloads = []
             count = 0

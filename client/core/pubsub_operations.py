@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
-from threading import Lock
 from typing import Final
 
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -16,7 +15,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError, TransportError
 from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address
-from .effects import Close, Listen, Open, Send, Sleep
+from .effects import Close, Listen, Open, Send, Sleep, Wakeup
 from .operations import Operation, Operations, explain_failure
 from .pubsub_state import Group, Message, NodeConnection, Rejection, SubscriptionState, Topic
 from .ring import CHANNELS_KEY
@@ -32,7 +31,7 @@ SLOTS_AGE_MAX_MS: Final = 30_000.0
 class Listener:
     """The operations of one subscriber.
 
-    They must run one at a time, holding `in_use`. Setting `closed` ends them. If `node` is given, no other is used.
+    They must run one at a time. Setting `closed` ends them. If `node` is given, no other is used.
     """
 
     def __init__(
@@ -40,7 +39,6 @@ class Listener:
     ) -> None:
         self.state = SubscriptionState(report_confirmations=report_confirmations)
         self.closed = False
-        self.in_use = Lock()
         self._node = node
         self._operations = operations
         self._router = operations.router
@@ -67,7 +65,7 @@ class Listener:
         try:
             for topic in topics:
                 while not self.closed and state.is_unconfirmed(topic) and state.unread_count < MESSAGES_WAITING_MAX:
-                    yield from self._step(inf)
+                    yield from self._step(inf, Wakeup())
             if self.closed:
                 raise ClientError("the subscription is closed")
         except BaseException:  # including cancellation
@@ -79,20 +77,20 @@ class Listener:
         self.state.drop(topics or [topic for prefix in prefixes for topic in self.state.topics(prefix)])
         yield Send(self.connections())
 
-    def next_message(self, timeout_ms: float) -> Operation[Message | None]:
-        """Return the next message, or None on timeout or without subscriptions."""
-        clock_ms = self._operations.clock_ms
+    def next_message(self, timeout_ms: float, wakeup: Wakeup | None = None) -> Operation[Message | None]:
+        """Return the next message, or None on timeout, without subscriptions, or once `wakeup` is set."""
+        clock_ms, wakeup = self._operations.clock_ms, wakeup or Wakeup()
         until_ms = clock_ms() + timeout_ms
         while not self.closed and self.state.groups:
             message = self.state.next_message()
             if message is not None:
                 return message
-            yield from self._step(until_ms)
-            if clock_ms() >= until_ms:
+            yield from self._step(until_ms, wakeup)
+            if clock_ms() >= until_ms or wakeup.is_set:
                 return None if self.closed else self.state.next_message()
         return None
 
-    def _step(self, until_ms: float) -> Operation[None]:
+    def _step(self, until_ms: float, wakeup: Wakeup) -> Operation[None]:
         """Assign nodes to unassigned groups, then wait for input once. Raise the first error that is final."""
         state, clock_ms = self.state, self._operations.clock_ms
         for group in [*state.unassigned]:
@@ -108,9 +106,9 @@ class Listener:
             if connection.due_ms is None:
                 connection.due_ms = clock_ms() + self._silence_max_ms(connection)
             waits_ms.append(connection.due_ms)
-        pause_ms = 0.0 if self._failures or self.closed else max(min(waits_ms) - clock_ms(), 0.0)
+        pause_ms = 0.0 if self._failures or self.closed or wakeup.is_set else max(min(waits_ms) - clock_ms(), 0.0)
         if connections:
-            yield Listen([connection.push for connection in connections], pause_ms)
+            yield Listen([connection.push for connection in connections], pause_ms, wakeup)
         elif pause_ms:
             yield Sleep(pause_ms)
         for connection in connections:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
+from math import inf
 from random import Random
 from typing import Any, Final, Protocol
 
@@ -29,7 +30,7 @@ from ..protocol.errors import (
     TryAgainError,
 )
 from ..protocol.resp import encode_command
-from ..transport.options import ClientOptions, ReadFrom
+from ..transport.options import ClientOptions, ReadFrom, is_ip_address
 from ..transport.socket_stream import Address, Wire
 from .slot_map import Shard, SlotMap, SlotRange
 
@@ -42,6 +43,10 @@ Nodes = str | Sequence[Address]
 ASKING: Final = encode_command([b"ASKING"])
 IMMEDIATE_REDIRECTS_MAX: Final = 5
 REFRESH_CANDIDATES_MAX: Final = 16
+REPLICAS_AGE_MAX_MS: Final = 10_000.0
+"""How long a client that reads from replicas keeps a slot map. No redirect would reveal a new replica."""
+NODES_BEFORE_NAMES: Final = 2
+"""How many known nodes are asked for the slot map before the seeds that are host names."""
 # How long an unresponsive node is avoided when others can serve a request.
 SUSPECT_MS: Final = 1000.0
 
@@ -202,6 +207,7 @@ class Router:
     Attributes:
         deployment: The source of the slot map. It is CLUSTER until there is one.
         seeds: The startup nodes.
+        stale_names: Nodes whose host name may lead to another server than their open connections do.
     """
 
     def __init__(
@@ -213,6 +219,10 @@ class Router:
         self.slots = SlotMap()
         self.has_slot_map = False
         self.seeds = tuple(seeds)
+        self.stale_names: set[Address] = set()
+        self._age_max_ms = inf
+        self._unanswered_at_ms: dict[Address, float] = {}
+        """When each node has left a request for the slot map unanswered, since the last one that succeeded."""
         self._rng = rng
         self._suspects: dict[Address, float] = {}
         self._last_readers: dict[Address, Address] = {}
@@ -318,6 +328,8 @@ class Router:
         """
         request.reply = reply
         rule = ERROR_RULES.get(type(reply))
+        if type(reply) is ReadOnlyError and request.target:  # Hosted services fail over by moving a name.
+            self._doubt_name(request.target)
         if rule is None or not isinstance(reply, _RETRIED_ERRORS[self.deployment]):
             request.executed = True
             return Next.DONE
@@ -343,11 +355,17 @@ class Router:
         target = (host, error.port)
         if self.options.address_remap is not None:
             target = self.options.address_remap(target)
+        if target == answered_by:
+            self._doubt_name(target)
         request.target = target
         request.asking = isinstance(error, AskError)
         if not request.asking:
             self.slots.move(error.slot, target)
             self._hint = target
+
+    def _doubt_name(self, address: Address) -> None:
+        if not is_ip_address(address[0]):
+            self.stale_names.add(address)
 
     def on_failure(self, request: Request, error: ClientError, now_ms: float) -> Next:
         """Handle a request that got no reply.
@@ -410,13 +428,14 @@ class Router:
         """Mark the slot map as stale if it is older than `age_max_ms`."""
         self._stale = self._stale or now_ms - self._refreshed_at_ms > age_max_ms
 
-    @property
-    def is_stale(self) -> bool:
-        """Whether the slot map is missing or known to be stale."""
+    def is_stale(self, now_ms: float) -> bool:
+        """Return whether the slot map is missing, too old or known to be stale."""
+        self.expire_slot_map(now_ms, self._age_max_ms)
         return (self._stale and not self.is_ring) or not self.has_slot_map
 
     def refresh_due(self, now_ms: float) -> bool:
         """Return whether the caller should refresh a stale slot map. Returns True at most once per interval."""
+        self.expire_slot_map(now_ms, self._age_max_ms)
         if not self._stale or now_ms - self._refreshed_at_ms < self._refresh_interval_ms():
             return False
         self._refreshed_at_ms = now_ms
@@ -436,10 +455,15 @@ class Router:
             return nodes
         self._rng.shuffle(nodes)
         nodes.sort(key=lambda node: (self._suspects.get(node, now_ms) > now_ms, node != self._hint))
-        half = REFRESH_CANDIDATES_MAX // 2
-        # Include the seeds. They may be DNS names that still work after every address has changed.
-        candidates = dict.fromkeys((*nodes[:half], *self.seeds, *nodes[half:]))
-        return list(candidates)[:REFRESH_CANDIDATES_MAX]
+        # A name may still work after every address has changed. But only a known node is surely of this cluster.
+        names = [seed for seed in self.seeds if nodes and seed not in nodes and not is_ip_address(seed[0])]
+        candidates = dict.fromkeys((*nodes[:NODES_BEFORE_NAMES], *names, *nodes, *self.seeds))
+        # Silent nodes can use up a whole refresh, so the next one begins with the others.
+        return sorted(candidates, key=lambda node: self._unanswered_at_ms.get(node, -inf))[:REFRESH_CANDIDATES_MAX]
+
+    def on_refresh_unanswered(self, address: Address, now_ms: float) -> None:
+        self.suspect(address, now_ms)
+        self._unanswered_at_ms[address] = now_ms
 
     def adopt(self, ranges: list[SlotRange], now_ms: float, deployment: Deployment = Deployment.CLUSTER) -> None:
         """Replace the slot map."""
@@ -450,7 +474,9 @@ class Router:
         self._hint = None
         self._refreshed_at_ms = now_ms
         self._suspects = {node: until for node, until in self._suspects.copy().items() if until > now_ms}
-        self._last_readers = {}
+        self._last_readers, self._unanswered_at_ms = {}, {}
+        if deployment is Deployment.CLUSTER and self.options.read_from is not ReadFrom.PRIMARY:
+            self._age_max_ms = REPLICAS_AGE_MAX_MS * self._rng.uniform(0.5, 1.0)
         is_futile = any(primary in self._suspects for primary in self.slots.primaries())
         self._futile_refreshes = self._futile_refreshes + 1 if is_futile else 0
 

@@ -1,66 +1,181 @@
-"""SCAN over all primaries, one shard after another.
+"""SCAN over all primaries. A key that exists throughout the scan is returned at least once, or the scan raises.
 
-A key that exists throughout the scan is returned at least once, unless its slot migrates during the scan. A cursor is
-valid on one node only, so a shard whose primary changes is scanned again from the start.
+A *pass* iterates over one node. Each page comes with the node's own list of its slots, and the pass covers the slots
+that the node had at every page. Further passes follow the other slots to their new nodes.
 """
 
 from __future__ import annotations
 
+import logging
+import re
 from collections.abc import Sequence
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Final
 
-from ..protocol.errors import ClientError
-from ..protocol.resp import Argument, encode_command
-from ..transport.socket_stream import Address
+from pyredis_cluster.gossip.model.slot_set import mask_of, range_mask
+
+from ..protocol.errors import ClientError, ResponseError, TryAgainError
+from ..protocol.resp import Argument, encode_command, encode_commands, to_bytes
+from ..transport.socket_stream import Address, Wire
+from .effects import Sleep
 from .operations import Operation, Operations
-from .routing import Nodes, Request
+from .routing import Deployment, Next, Nodes, Request, Router, last_reply
+from .slot_map import as_text, parse_slots
+
+logger = logging.getLogger("pyredis_cluster")
+
+DEFAULT_COUNT: Final = 1000
+"""With the server's default of 10, the list of slots would cost more than the keys."""
+_INFO: Final = (b"INFO", b"server")
+_EXACT_QUERIES: Final = ((b"CLUSTER", b"NODES"), (b"CLUSTER", b"INFO"))
+_BASIC_QUERIES: Final = ((b"CLUSTER", b"SLOTS"),)
 
 
 def scan_options(match: Argument | None, count: int | None, type_name: str | None) -> list[Argument]:
     """Return the arguments of SCAN that follow the cursor."""
-    named = ((b"MATCH", match), (b"COUNT", count), (b"TYPE", type_name))
+    named = ((b"MATCH", match), (b"COUNT", DEFAULT_COUNT if count is None else count), (b"TYPE", type_name))
     return [word for name, value in named if value is not None for word in (name, value)]
 
 
+class _PageRequest(Request):
+    """A SCAN, followed by commands that describe the node. Their replies, or errors, are in `details`."""
+
+    __slots__ = ("details",)
+    details: list[Any]
+
+    def receive(self, replies: list[Any], router: Router, now_ms: float) -> Next:
+        page, *self.details = replies
+        return router.on_reply(self, page, now_ms)
+
+
+@dataclass(slots=True)
+class _Pass:
+    """An iteration over one node. `parts` has the bits of `ScanState._pending` that it can still cover."""
+
+    parts: int
+    cursor: bytes = b"0"
+    address: Address | None = None
+    wire: Wire | None = None
+    run_id: str = ""
+
+
 class ScanState:
-    """The position of a scan. `done` is true after the last page."""
+    """The position of a scan."""
 
     def __init__(self, operations: Operations, options: Sequence[bytes], nodes: Nodes | None = None) -> None:
-        self.done = False
         self._nodes = nodes
         self._operations = operations
+        self._router = operations.router
         self._options = options
-        self._remaining: list[int | Address] | None = None
-        """One slot of each remaining shard, or the remaining explicit targets."""
-        self._cursor: Any = b"0"
-        self._address: Address | None = None
+        self._targets: list[Address] = []
+        self._pending: int | None = None
+        """A bit for each slot that no pass has covered. Without slots to check, a bit for each server."""
+        self._pass: _Pass | None = None
+        self._slot_queries: Sequence[Sequence[bytes]] = ()
+        """The commands that show a node's slots, if those can move."""
+        self._futile_passes = 0
+        self._waited_ms = 0.0
+
+    @property
+    def done(self) -> bool:
+        return self._pending == 0
 
     def next_page(self) -> Operation[list[Any]]:
-        """Return the next page of keys, which may be empty."""
-        operations = self._operations
-        if self._remaining is None:
-            yield from operations.refresh_nodes()
-            router, nodes = operations.router, self._nodes
-            found = router.slots.one_slot_of_each_shard() if nodes is None else router.addresses(nodes)
-            self._remaining = list(reversed(found))
-        if not self._remaining:
-            self.done = True
+        """Return the next page of keys, which may be empty. Raises ClientError."""
+        if self._pending is None:
+            self._pending = yield from self._list_parts()
+        if not self._pending:
             return []
-        target = self._remaining[-1]
-        slot, fixed = (target, None) if isinstance(target, int) else (None, target)
-        payload = encode_command([b"SCAN", self._cursor, *self._options])
-        request = Request(payload, slot=slot, fixed=fixed, repeatable=True)
-        yield from operations.run([request])
+        current = self._pass = self._pass or _Pass(self._pending)
+        request = self._create_request(current)
+        yield from self._operations.run([request])
         if isinstance(request.reply, ClientError):
             raise request.reply
-        cursor, keys = request.reply
-        if self._address not in (None, request.target):
-            self._address, self._cursor = None, b"0"
+        if not (yield from self._is_same_process(current, request)):
+            current.parts = 0
+        current.parts &= self._read_slots(request) if self._slot_queries else _lowest_bit(current.parts)
+        current.cursor, current.wire = to_bytes(request.reply[0]), request.wire
+        if not current.parts:
+            self._pass = None
+            yield from self._back_off()
             return []
-        self._address = request.target
-        self._cursor = cursor.encode() if isinstance(cursor, str) else cursor
-        if self._cursor == b"0":
-            self._address = None
-            self._remaining.pop()
-            self.done = not self._remaining
-        return list(keys)
+        if current.cursor == b"0":
+            self._pending &= ~current.parts
+            self._pass, self._futile_passes, self._waited_ms = None, 0, 0.0
+        return list(request.reply[1])
+
+    def _list_parts(self) -> Operation[int]:
+        yield from self._operations.refresh_nodes()
+        slots = self._router.slots
+        if self._nodes is not None:
+            self._targets = self._router.addresses(self._nodes)
+            return (1 << len(self._targets)) - 1
+        if self._router.deployment is not Deployment.CLUSTER:
+            return mask_of(slots.one_slot_of_each_shard())
+        self._slot_queries = _EXACT_QUERIES
+        return mask_of(slot for slot, shard in enumerate(slots.shards) if shard is not None)
+
+    def _create_request(self, current: _Pass) -> _PageRequest:
+        commands: list[Sequence[bytes]] = [(b"SCAN", current.cursor, *self._options), *self._slot_queries]
+        if current.address is None:
+            commands.append(_INFO)
+        part = _lowest_bit(current.parts).bit_length() - 1
+        slot, fixed = (None, self._targets[part]) if self._targets else (part, None)
+        return _PageRequest(encode_commands(commands), slot=slot, fixed=fixed, repeatable=True, count=len(commands))
+
+    def _is_same_process(self, current: _Pass, request: _PageRequest) -> Operation[bool]:
+        """Return whether a page comes from the process that has issued its cursor. Another has other hash seeds."""
+        if current.address is None:
+            current.address, current.run_id = request.target, _parse_run_id(request.details[-1])
+            return True
+        if current.address != request.target:
+            return False
+        if current.wire is request.wire or (current.wire and not current.wire.has_ended()):
+            return True
+        info = Request(encode_command(_INFO), fixed=current.address, repeatable=True)
+        yield from self._operations.run([info])
+        return current.run_id != "" and current.run_id == _parse_run_id(info.reply)
+
+    def _read_slots(self, request: _PageRequest) -> int:
+        """Return a bit for each slot of which the node has all keys."""
+        reply, node = request.details[0], request.target
+        assert node is not None
+        if self._slot_queries is _BASIC_QUERIES:
+            if isinstance(reply, ResponseError):
+                raise reply
+            ranges = parse_slots(reply, node, self._router.options.address_remap)
+            return sum(range_mask(first, last) for first, last, shard in ranges if shard.primary == node)
+        if isinstance(state := last_reply(request.details[:2]), ResponseError):
+            logger.warning("scan_iter cannot notice a half-migrated slot, or a primary that has lost data: %s", state)
+            self._slot_queries = _BASIC_QUERIES
+            return 0
+        # A primary that has restarted empty lists its slots until a replica has taken them over.
+        return 0 if "cluster_state:fail" in as_text(state) else _parse_own_slots(as_text(reply))
+
+    def _back_off(self) -> Operation[None]:
+        """Wait after a pass that has covered nothing. The time that the caller takes between pages does not count."""
+        self._futile_passes += 1
+        options, pause_ms = self._router.options, self._router.backoff_ms(self._futile_passes)
+        self._waited_ms += pause_ms
+        if self._futile_passes > options.attempts_max or self._waited_ms > options.retry_timeout_ms:
+            raise TryAgainError("TRYAGAIN The scan is incomplete, because a slot is still migrating or a shard is down")
+        yield Sleep(pause_ms)
+        yield from self._operations.refresh_nodes()
+
+
+def _lowest_bit(bits: int) -> int:
+    return bits & -bits
+
+
+def _parse_run_id(info: Any) -> str:
+    found = re.search(r"run_id:(\w+)", as_text(info))
+    return found[1] if found else ""
+
+
+def _parse_own_slots(nodes: str) -> int:
+    """Return the slots of `myself` in a reply to CLUSTER NODES, except those that it is migrating key by key."""
+    found = re.search(r"(?m)^\S+ \S+ myself\S*(?: \S+){5}(.*)", nodes)
+    slots = found[1] if found else ""
+    ranges = re.findall(r" (\d+)(?:-(\d+))?", slots)
+    migrating = mask_of(int(slot) for slot in re.findall(r"\[(\d+)->-", slots))
+    return sum(range_mask(int(first), int(last or first)) for first, last in ranges) & ~migrating

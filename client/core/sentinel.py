@@ -26,7 +26,7 @@ RECHECK_UNANSWERED_MS: Final = 30_000.0
 
 
 class SentinelRouter(Router):
-    """A router whose slot map also becomes stale with age."""
+    """A router that asks Sentinels for its slot map."""
 
     def __init__(
         self, options: ClientOptions, rng: Random, retry: RetryPolicy | None, clock_ms: Callable[[], float]
@@ -36,14 +36,6 @@ class SentinelRouter(Router):
         self._sentinels = options.sentinel_addresses
         """The one that last gave a good answer comes first."""
         self._age_max_ms = RECHECK_MS
-
-    @property
-    def is_stale(self) -> bool:
-        self.expire_slot_map(self._clock_ms(), self._age_max_ms)
-        return super().is_stale
-
-    def refresh_due(self, now_ms: float) -> bool:
-        return self.is_stale and super().refresh_due(now_ms)
 
     def refresh(self, query: Query) -> Generator[Effect, None, ClientError | None]:
         """Ask the Sentinels in turn until one names a primary that works. If none answers, return the last error."""

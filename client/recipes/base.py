@@ -6,11 +6,11 @@ import functools
 import hashlib
 import logging
 import math
-import time
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
+from ..transport import clock
 from .arguments import to_ms
 from .drivers import AsyncDriver, BlockingDriver
 from .effects import Command, Operation, Request
@@ -65,7 +65,7 @@ class Recipe(Generic[ClientT]):
 
     def _request(self, request: Request) -> Operation[Any]:
         # The caller wants no error for a lost connection, but may not fail open if the node is healthy.
-        return (yield replace(request, can_resend=self._on_outage == "open", created_s=time.monotonic()))
+        return (yield replace(request, can_resend=self._on_outage == "open", created_s=clock.monotonic()))
 
     def _send(self, name: str, key: bytes, *args: str | bytes | int, undo: Command | None = None) -> Operation[Any]:
         """Run a command on a key."""
@@ -89,7 +89,7 @@ class Recipe(Generic[ClientT]):
 
     def _warn(self, error: UnavailableError) -> None:
         """Log an outage that the caller does not get an exception for."""
-        if (now_s := time.monotonic()) - self._warned_at_s >= _WARNING_INTERVAL_S:
+        if (now_s := clock.monotonic()) - self._warned_at_s >= _WARNING_INTERVAL_S:
             self._warned_at_s = now_s
             logger.warning("%s: %s", type(self).__name__, error)
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from copy import copy
 
+from ..transport import clock
 from .effects import CallBlocking, Operation, Sleep
 from .probe import NodeDownError
 
@@ -40,10 +40,10 @@ class Breaker:
     def admit(self) -> None:
         """Raise NodeDownError if the last probe has only just found the node down."""
         if self.is_open:
-            self.check(since_s=time.monotonic() - self._open_s)
+            self.check(since_s=clock.monotonic() - self._open_s)
 
     def record_reply(self) -> None:
-        self.replied_s, self.failure = time.monotonic(), None
+        self.replied_s, self.failure = clock.monotonic(), None
 
     def check(self, *, since_s: float) -> None:
         """Raise `failure` if it was found after `since_s`."""
@@ -52,7 +52,7 @@ class Breaker:
 
     def update(self, probe: Callable[[], Exception | None]) -> Operation[None]:
         """Run a probe, or wait for the one that is running."""
-        started_s = time.monotonic()
+        started_s = clock.monotonic()
         while self.is_probing and self.probed_s < started_s:
             yield Sleep(_POLL_S)
         if self.probed_s < started_s:
@@ -60,6 +60,6 @@ class Breaker:
                 self.is_probing = True
                 failure = yield CallBlocking(probe)
                 self.failure = failure if self.replied_s < started_s else None
-                self.probed_s = time.monotonic()
+                self.probed_s = clock.monotonic()
             finally:
                 self.is_probing = False

@@ -9,12 +9,12 @@ from __future__ import annotations
 import json
 import random
 import secrets
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
+from ..transport import clock
 from .arguments import check_function, check_name, encode_key, to_ms
 from .base import ClientT, OutagePolicy, Recipe, Script, T, driven
 from .effects import Call, Command, Operation, Request, Sleep
@@ -206,14 +206,14 @@ class Cache(Recipe[ClientT]):
     def _wait_for_value_or_lease(self, key: str, lease: bytes, release: Command) -> Operation[bytes]:
         # This outlasts a lease holder that has crashed, and then its successor.
         wait_s = 2 * self._lease_ms / 1000
-        deadline_s = time.monotonic() + wait_s
+        deadline_s = clock.monotonic() + wait_s
         delay_s = _POLL_MIN_S
         keys, args = self._lookup_keys(key), (encode_key(key), lease, self._lease_ms)
         while True:
             entry: bytes = yield from self._eval(_LOOK_UP, keys, *args, undo=release, can_skip=True)
             if entry == lease or entry.startswith(_VALUE):
                 return entry
-            if (left_s := deadline_s - time.monotonic()) <= 0:
+            if (left_s := deadline_s - clock.monotonic()) <= 0:
                 raise UnavailableError(f"Other callers did not load {key!r} within {wait_s} s: check the loader")
             yield Sleep(min(left_s, random.uniform(delay_s / 2, delay_s)))
             delay_s = min(2 * delay_s, _POLL_MAX_S)

@@ -6,10 +6,11 @@ or raises the exception in it.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
+
+from ..transport import clock
 
 T = TypeVar("T")
 Command = tuple[str | bytes | int, ...]
@@ -37,7 +38,7 @@ class Request:
     can_resend: bool = False
     is_started: bool = False
     is_abandoned: bool = False
-    created_s: float = field(default_factory=time.monotonic)
+    created_s: float = field(default_factory=clock.monotonic)
 
 
 @dataclass(slots=True)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import random
 import sys
-import time
 from collections import defaultdict, deque
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from ..transport import clock
 from ..transport.process_local import ProcessLocal
 from .breaker import Breaker
 from .effects import Call, Command, Operation, Request, Sleep
@@ -73,7 +73,7 @@ class Sender:
             raise OverloadedError(f"Redis is healthy, but the client got no reply, or had {_NO_CONNECTION}")
 
     def is_probe_due(self, request: Request) -> bool:
-        breaker, now_s = self.find_breaker(request.key), time.monotonic()
+        breaker, now_s = self.find_breaker(request.key), clock.monotonic()
         is_known = breaker.probed_s > max(request.created_s, now_s - _PROBE_INTERVAL * self.timeout_s)
         return not (is_known or breaker.is_probing or breaker.replied_s > now_s - self.tick_s)
 
@@ -95,12 +95,12 @@ class Sender:
             OverloadedError: If it got none although its node is healthy.
             UnavailableError: In an outage.
         """
-        if request.is_abandoned or time.monotonic() - request.created_s > _WAIT_MAX * self.timeout_s:
+        if request.is_abandoned or clock.monotonic() - request.created_s > _WAIT_MAX * self.timeout_s:
             self.find_breaker(request.key).check(since_s=request.created_s)  # It has waited behind other tasks.
             raise OverloadedError(f"Redis is healthy, but the client had {_NO_CONNECTION}")
         if take_inherited(self._client, request.key):  # A short-lived child would never learn of a failover.
             yield from self.probe_node(request.key)
-            request.created_s = time.monotonic()
+            request.created_s = clock.monotonic()
         elif request.can_skip and has_fixed_address(self._client) and self.find_breaker(request.key).is_open:
             yield from self._check_node(request.key, since_s=request.created_s)  # The client may wait much longer.
         try:
@@ -117,7 +117,7 @@ class Sender:
 
     def _fetch_reply(self, request: Request, handled: BaseException | None) -> Operation[Any]:
         for _ in range(2 if request.can_resend else 1):
-            started_s = time.monotonic()
+            started_s = clock.monotonic()
             try:
                 return (yield from self._execute(request, handled))
             except Exception as error:
@@ -128,7 +128,7 @@ class Sender:
                     raise
                 cause = error
             yield from self._check_node(request.key, since_s=started_s)
-            if not self._can_wait(request, time.monotonic()):
+            if not self._can_wait(request, clock.monotonic()):
                 break
         raise OverloadedError(f"Redis is healthy, but the client got no reply: {cause}") from cause
 
@@ -150,7 +150,7 @@ class Sender:
                     continue
                 if kind is not Failure.NO_CONNECTION:
                     raise
-            if not self._can_wait(request, time.monotonic()):
+            if not self._can_wait(request, clock.monotonic()):
                 break
             yield Sleep(random.uniform(delay_s / 2, delay_s))
             delay_s = min(2 * delay_s, _POOL_POLL_MAX_S)
@@ -161,7 +161,7 @@ class Sender:
         return stalled_s < _STALLED_MAX * self.timeout_s and until_s - request.created_s < _WAIT_MAX * self.timeout_s
 
     def _is_overdue(self, request: Request) -> bool:
-        return time.monotonic() - request.created_s >= self.timeout_s
+        return clock.monotonic() - request.created_s >= self.timeout_s
 
     def _send_undos(self, undos: deque[Command]) -> Operation[None]:
         from redis.exceptions import RedisClusterException, RedisError

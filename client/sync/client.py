@@ -44,7 +44,8 @@ class ClusterClient(ClientCore, RedisClusterCommands):
     arrived.
 
     Args:
-        host: The host of any node of the cluster, or of a standalone server or a gateway.
+        host: The host of any node of the cluster, or of a standalone server or a gateway. It can also be a URL, as
+            for `from_url`.
         port: That node's port.
         startup_nodes: Several nodes to use instead of `host` and `port`, as `"host:port"` strings, `(host, port)` pairs
             or `redis.cluster.ClusterNode` objects.
@@ -207,16 +208,20 @@ class ClusterClient(ClientCore, RedisClusterCommands):
     ) -> Iterator[Any]:
         """Iterate over the keys of all primaries with SCAN.
 
-        Keys may be returned more than once. Keys in a slot that migrates during the scan may be missed.
+        A key that exists throughout the scan is returned at least once, also if its slot migrates or its shard fails
+        over. Keys may be returned more than once.
 
         Args:
             match: A glob-style pattern that keys must match.
-            count: SCAN's hint for the page size.
+            count: SCAN's hint for the page size, by default 1,000.
             _type: A type that keys must have, such as `"hash"`.
             target_nodes: Scan these nodes only. See `execute_command`.
 
         Yields:
             The keys.
+
+        Raises:
+            redis.exceptions.TryAgainError: If a slot stays half migrated or down for `retry_timeout_ms`.
         """
         state = self._start_scan(match, count, _type, target_nodes)
         while not state.done:
@@ -275,7 +280,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
         elif isinstance(effect, Listen):
-            listen(effect.connections, effect.timeout_ms)
+            listen(effect)
         elif isinstance(effect, Send):
             for connection in effect.connections:
                 connection.send()
@@ -298,7 +303,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         wire = batch.wire = connection.wire
         try:
             wire.begin(batch.payload, batch.count)
-            batch.replies = wire.finish(batch.timeout_ms)
+            batch.replies = wire.finish(batch.timeout_ms, limits_silence=True)
         except ClientError as error:
             batch.error, batch.replies = error, wire.replies
         except BaseException:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import time
+import socket
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from queue import Empty, SimpleQueue
 
-from ..core.effects import Batch
+from ..core.effects import Batch, Listen, Wakeup
 from ..protocol.errors import ClientError, TransportError
+from ..transport import clock
 from ..transport.connection import Connection
 from ..transport.options import ClientOptions
 from ..transport.polling import READABLE, WRITABLE, Poller, create_poller, poll_timeout
 from ..transport.pool import HEALTH_CHECK, PooledConnection, Pools
 from ..transport.push_connection import PushConnection
-from ..transport.socket_stream import Address, Wire
+from ..transport.socket_stream import RECEIVE_BYTES, Address, Wire
 
 
 class _Permit:
@@ -107,16 +109,44 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
             raise
 
 
-def listen(connections: list[PushConnection], timeout_ms: float) -> None:
+class SocketWakeup(Wakeup):
+    """A `Wakeup` that another thread can set."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.reader, self._writer = socket.socketpair()
+        self._finalizers = [weakref.finalize(self, sock.close) for sock in (self.reader, self._writer)]
+        self.reader.setblocking(False)
+        self._writer.setblocking(False)
+
+    def set(self) -> None:
+        super().set()
+        with suppress(OSError):  # It is full, or closed.
+            self._writer.send(b"\0")
+
+    def drain(self) -> None:
+        with suppress(BlockingIOError):
+            self.reader.recv(RECEIVE_BYTES)
+
+    def close(self) -> None:
+        for finalize in self._finalizers:
+            finalize()
+
+
+def listen(effect: Listen) -> None:
     """Perform the `Listen` effect on this thread."""
-    poll = create_poller()
+    poll, connections, timeout_ms = create_poller(), effect.connections, effect.timeout_ms
+    if wakeup := effect.wakeup if isinstance(effect.wakeup, SocketWakeup) else None:
+        poll.register(wakeup.reader.fileno(), READABLE)
     for connection in connections:
         connection.send()
         if connection.error is None:
             poll.register(connection.wire.sock.fileno(), READABLE | (WRITABLE if connection.wire.wants_write else 0))
         else:
             timeout_ms = 0.0
-    poll.poll(poll_timeout(timeout_ms))
+    ready = dict(poll.poll(poll_timeout(timeout_ms)))
+    if wakeup and wakeup.reader.fileno() in ready:
+        wakeup.drain()
     for connection in connections:
         if connection.error is None:
             connection.receive()
@@ -126,7 +156,7 @@ def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
     """Exchange all batches concurrently. A failure is stored in the batch's `error` and closes its wire."""
     poll = create_poller()
     active: dict[int, tuple[Wire, Batch, float]] = {}
-    start = time.monotonic()
+    start = clock.monotonic()
     for wire, batch in pairs:
         descriptor = wire.sock.fileno()
         try:
@@ -137,22 +167,19 @@ def exchange_together(pairs: list[tuple[Wire, Batch]]) -> None:
         poll.register(descriptor, READABLE | (WRITABLE if wire.wants_write else 0))
         active[descriptor] = wire, batch, start + batch.timeout_ms / 1000
     while active:
-        now = time.monotonic()
+        now = clock.monotonic()
         soonest = min(deadline for _, _, deadline in active.values())
-        ready = poll.poll(poll_timeout((soonest - now) * 1000))
-        for descriptor, _ in ready:
-            wire, batch, _ = active[descriptor]
-            if _advance(wire, batch, poll, descriptor):
+        ready = dict(poll.poll(poll_timeout((soonest - now) * 1000)))
+        now = clock.monotonic()
+        for descriptor, (wire, batch, deadline) in [*active.items()]:
+            if descriptor in ready:
+                is_finished = _advance(wire, batch, poll, descriptor)
+                active[descriptor] = wire, batch, clock.monotonic() + batch.timeout_ms / 1000
+            elif is_finished := deadline <= now:
+                batch.replies, batch.error = wire.replies, wire.close_as_timed_out(batch.timeout_ms)
+            if is_finished:
                 poll.unregister(descriptor)
                 del active[descriptor]
-        if not ready:
-            now = time.monotonic()
-            for descriptor, (wire, batch, deadline) in list(active.items()):
-                if deadline <= now:
-                    poll.unregister(descriptor)
-                    del active[descriptor]
-                    batch.replies = wire.replies
-                    batch.error = wire.close_as_timed_out(batch.timeout_ms)
 
 
 def _advance(wire: Wire, batch: Batch, poll: Poller, descriptor: int) -> bool:

@@ -3,39 +3,97 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from functools import partial
+from threading import Lock, get_ident
 from types import TracebackType
-from typing import Any, NoReturn, Self
+from typing import Any, NoReturn, Self, TypeVar
 
 from redis.client import PubSubWorkerThread
+from redis.cluster import ClusterNode
 
+from ..api.base import ClientCore
 from ..api.pubsub import SubscriberCore
 from ..core.locking import call_locked
 from ..core.operations import Operation
+from ..core.pubsub_state import Message
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
+from ..transport.process_local import ProcessLocal
+from .pool import SocketWakeup
+
+T = TypeVar("T")
 
 
-def _reject_concurrent_use() -> NoReturn:
-    raise to_public_error(ClientError("another thread is using this subscription"))
+def _reject_second_reader() -> NoReturn:
+    raise to_public_error(ClientError("another thread is waiting for a message of this subscription"))
+
+
+class _Turns:
+    """Lets one thread wait for messages while others change the subscriptions.
+
+    Attributes:
+        reading: Held during `get_message`.
+        in_use: Held while an operation runs, by the thread `user`.
+        turnstile: Held by a thread that has set `wakeup`. Locks are not fair, so the reader has to pass this one.
+    """
+
+    def __init__(self) -> None:
+        self.reading, self.in_use, self.turnstile = Lock(), Lock(), Lock()
+        self.user = 0
+        self.wakeup = SocketWakeup()
+
+    def clear_wakeup(self) -> None:
+        self.wakeup.is_set = False
 
 
 class PubSub(SubscriberCore):
     """A subscriber, created by `ClusterClient.pubsub`. Leaving a `with` block closes it.
 
-    Only one thread may use it at a time, but any thread may call `close`.
+    One thread at a time may wait for messages. Any thread may subscribe, unsubscribe or call `close` meanwhile.
     """
 
+    def __init__(
+        self, client: ClientCore, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False
+    ) -> None:
+        super().__init__(client, node, ignore_subscribe_messages=ignore_subscribe_messages)
+        self._turns = ProcessLocal(_Turns)
+
     def _run(self, operation: Operation[Any]) -> Any:
+        turns = self._turns.get()
+        if turns.in_use.locked() and turns.user == get_ident():
+            raise to_public_error(ClientError("a signal handler cannot change the subscription that it interrupts"))
+
+        def interrupt_reader() -> Any:
+            turns.wakeup.set()
+            return self._run_alone(operation)
+
+        return call_locked(turns.turnstile, interrupt_reader)
+
+    def _run_alone(self, operation: Operation[T]) -> T:
+        turns = self._turns.get()
+
         def run() -> Any:
-            with closing(operation):
+            try:
+                turns.user = get_ident()
                 return self._client.run(operation)
+            finally:
+                turns.user = 0
+                operation.close()
 
         try:
-            return call_locked(self._listener.in_use, run, if_busy=_reject_concurrent_use)
+            result: T = call_locked(turns.in_use, run)
+            return result
         finally:
             if self._listener.closed:
                 self._close_connections_if_idle()
+
+    def _read(self, until_ms: float, skip_confirmations: bool) -> Message | None:
+        turns = self._turns.get()
+        while True:
+            call_locked(turns.turnstile, turns.clear_wakeup)
+            message = self._run_alone(self._next(until_ms, turns.wakeup, skip_confirmations=skip_confirmations))
+            if message is not None or not turns.wakeup.is_set or self._deadline_ms(0) >= until_ms:
+                return message
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
@@ -50,10 +108,12 @@ class PubSub(SubscriberCore):
             A dict with the keys "type", "pattern", "channel" and "data". None on timeout, if the message went to a
                 handler, or if the subscriber is closed or has no subscriptions.
         """
-        message = self._run(self._next(timeout, ignore_subscribe_messages))
-        handler = None if message is None else self._handler_of(message)
-        if handler is None:
-            return None if message is None else self._as_dict(message)
+        read = partial(self._read, self._deadline_ms(timeout), ignore_subscribe_messages)
+        message = call_locked(self._turns.get().reading, read, if_busy=_reject_second_reader)
+        if message is None:
+            return None
+        if (handler := self._handler_of(message)) is None:
+            return self._as_dict(message)
         handler(self._as_dict(message))
         return None
 
@@ -96,11 +156,13 @@ class PubSub(SubscriberCore):
 
     def _close_connections_if_idle(self) -> None:
         # A call in progress may be polling the sockets, so it closes them itself when it returns.
-        call_locked(self._listener.in_use, self._close_connections, if_busy=lambda: None)
+        call_locked(self._turns.get().in_use, self._close_connections, if_busy=lambda: None)
 
     def _close_connections(self) -> None:
         for connection in self._listener.connections():
             connection.wire.close()
+        turns = self._turns.get()
+        call_locked(turns.turnstile, turns.wakeup.close, if_busy=lambda: None)
 
     def __enter__(self) -> Self:
         return self

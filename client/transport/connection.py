@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import ssl
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from math import inf
@@ -13,6 +12,7 @@ from typing import Any
 
 from ..protocol.errors import ConnectionLostError, RequestTimeoutError, ResponseError
 from ..protocol.resp import INCOMPLETE, Argument, encode_command, encode_commands, to_args
+from . import clock
 from .options import Handshake, handshake_commands
 from .socket_stream import DEFAULT_KEEPALIVE, Keepalive, Wire
 from .tls import start_tls
@@ -29,10 +29,9 @@ def open_socket(host: str, port: int, timeout_ms: float) -> socket.socket:
 
 def open_tls_socket(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext, name: str = "") -> TlsSocket:
     """Open a non-blocking TLS socket, or raise RequestTimeoutError or ConnectionLostError."""
-    deadline = time.monotonic() + timeout_ms / 1000
     raw = open_socket(host, port, timeout_ms)
     with _convert_errors(host, port, timeout_ms):
-        return start_tls(raw, name or host, tls, (deadline - time.monotonic()) * 1000)
+        return start_tls(raw, name or host, tls, timeout_ms)
 
 
 @contextmanager
@@ -128,9 +127,9 @@ class Connection:
         """Send a command without waiting for its reply."""
         self._check_open()
         self.wire.begin(encode_command(to_args(args)), 0)
-        deadline = time.monotonic() + self.timeout_ms / 1000
+        deadline = clock.monotonic() + self.timeout_ms / 1000
         while self.wire.wants_write:
-            if not self.wire.wait_any((deadline - time.monotonic()) * 1000):
+            if not self.wire.wait_any((deadline - clock.monotonic()) * 1000):
                 raise self.wire.close_as_timed_out(self.timeout_ms)
             self.wire.on_writable()
 
@@ -138,9 +137,9 @@ class Connection:
         """Return the next reply or push message. A ResponseError is returned, not raised."""
         self._check_open()
         limit_ms = self.timeout_ms if timeout_ms is None else timeout_ms
-        deadline = time.monotonic() + limit_ms / 1000
+        deadline = clock.monotonic() + limit_ms / 1000
         while (message := self.wire.next_message()) is INCOMPLETE:
-            if not self.wire.wait_readable((deadline - time.monotonic()) * 1000):
+            if not self.wire.wait_readable((deadline - clock.monotonic()) * 1000):
                 raise self.wire.close_as_timed_out(limit_ms)
             self.wire.receive()
         return message

@@ -9,6 +9,7 @@ import string
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import Enum
+from ipaddress import ip_address
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -128,14 +129,14 @@ class ClientOptions:
             TRYAGAIN. It never causes a write that may have run to be resent, and `retry_timeout_ms` still applies.
         retry_writes: Whether to resend a write whose reply was lost, so that an INCR may count twice. If false, the
             call raises an `UnansweredError` whose `maybe_applied` is true.
-        socket_connect_timeout: Seconds allowed for opening a connection, or None for no limit.
-        socket_timeout: Seconds allowed for one request to one node, or None for no limit.
+        socket_connect_timeout: Seconds allowed for connecting to one address, or None for no limit.
+        socket_timeout: Seconds that a request may wait without sending or receiving a byte, or None for no limit.
         socket_keepalive: Whether to enable TCP keepalive.
         socket_keepalive_options: TCP socket options such as `{socket.TCP_KEEPIDLE: 60}`. By default, a connection is
             probed after 30 idle seconds, then every 10 seconds, and is closed after 3 unanswered probes.
         health_check_interval: Seconds that a connection may be idle before it must answer a PING to be used again, or
             0 for no checks. A connection that fails the check is replaced.
-        retry_timeout_ms: Milliseconds allowed for a call, including all retries.
+        retry_timeout_ms: Milliseconds after which a call starts no further attempt.
         attempts_max: The most attempts per call, not counting immediate redirects.
         backoff_base_ms: Milliseconds before the first delayed retry. The delay doubles each time, and jitter shortens
             it by up to half.
@@ -448,7 +449,7 @@ def parse_address(text: str, default_port: int = DEFAULT_PORT) -> Address:
     return host, int(port)
 
 
-def parse_url(url: str) -> tuple[Address, dict[str, Any]]:
+def parse_url(url: str, default_port: int = DEFAULT_PORT) -> tuple[Address, dict[str, Any]]:
     """Parse a `redis://` or `rediss://` URL into an address and client options, or raise ValueError."""
     parts = urlsplit(url)
     if parts.scheme not in _SCHEMES:
@@ -466,7 +467,7 @@ def parse_url(url: str) -> tuple[Address, dict[str, Any]]:
         if name in _NOT_IN_URLS:
             raise ValueError(f"{name} cannot be set in a URL: pass it as a keyword argument")
         options[name] = _option_value(name, text, defaults[name])
-    return (parts.hostname or "127.0.0.1", parts.port or DEFAULT_PORT), options
+    return (parts.hostname or "127.0.0.1", parts.port or default_port), options
 
 
 def _option_value(name: str, text: str, default: object) -> Any:
@@ -481,6 +482,14 @@ def _option_value(name: str, text: str, default: object) -> Any:
         return type(default)(text) if isinstance(default, int | float) else text
     except ValueError:
         raise ValueError(f"invalid {name} in the URL: expected a number, not {text!r}") from None
+
+
+def is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 class HasAddress(Protocol):

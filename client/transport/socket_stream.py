@@ -7,7 +7,6 @@ For the same reason, only the process that opened a wire can use it.
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
@@ -16,6 +15,7 @@ from typing import Any, NamedTuple
 
 from ..protocol.errors import ConnectionLostError, ProtocolViolationError, RequestTimeoutError, TransportError
 from ..protocol.resp import INCOMPLETE, PushNotification, ReplyDecoder
+from . import clock
 from .polling import PEER_CLOSED, READABLE, WRITABLE, create_poller, poll_timeout
 from .tls_socket import TlsSocket
 
@@ -109,12 +109,15 @@ class Wire:
         self.sent_any |= sent > 0
         self._unsent = memoryview(payload)[sent:] if sent < len(payload) else None
 
-    def finish(self, timeout_ms: float) -> list[Any]:
-        """Block until the exchange is complete and return its replies, or raise TransportError."""
-        deadline = time.monotonic() + timeout_ms / 1000
+    def finish(self, timeout_ms: float, *, limits_silence: bool = False) -> list[Any]:
+        """Block until the exchange is complete and return its replies, or raise TransportError.
+
+        With `limits_silence`, the timeout starts again whenever bytes are sent or received.
+        """
+        deadline = clock.monotonic() + timeout_ms / 1000
         watchdog = WATCHDOG.get()
         while True:
-            left_ms = (deadline - time.monotonic()) * 1000
+            left_ms = (deadline - clock.monotonic()) * 1000
             wait_ms = min(left_ms, watchdog.interval_ms) if watchdog else left_ms
             if self.wants_write:
                 ready = self.wait_any(wait_ms)
@@ -124,6 +127,8 @@ class Wire:
             if ready:
                 if self.on_readable():
                     return self.replies
+                if limits_silence:
+                    deadline = clock.monotonic() + timeout_ms / 1000
             elif watchdog and wait_ms < left_ms:
                 watchdog.check(self.address)
             else:
@@ -193,10 +198,12 @@ class Wire:
 
         Outside Linux, it also returns True while a reply is waiting to be read.
         """
+        if self.closed:
+            return True
         poll = create_poller()
         try:
             poll.register(self.sock.fileno(), PEER_CLOSED)
-        except ValueError:  # Already closed.
+        except ValueError:  # Another thread has just closed it.
             return True
         return self.closed or bool(poll.poll(0))
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
+from . import clock
 from .polling import READABLE, WRITABLE, create_poller, poll_timeout
 from .tls_socket import TlsSocket
 
@@ -99,14 +99,14 @@ def start_tls(raw: socket.socket, host: str, context: ssl.SSLContext, timeout_ms
     Raises:
         OSError: If the handshake fails or times out. The socket is then closed.
     """
-    deadline = time.monotonic() + timeout_ms / 1000
+    deadline = clock.monotonic() + timeout_ms / 1000
     raw.setblocking(False)
     tls = TlsSocket(raw, context, server_side=False, hostname=host)
     poll = create_poller()
     try:
         while not tls.do_handshake():
             poll.register(raw.fileno(), READABLE | (WRITABLE if tls.has_unsent else 0))
-            if not poll.poll(poll_timeout((deadline - time.monotonic()) * 1000)):
+            if not poll.poll(poll_timeout((deadline - clock.monotonic()) * 1000)):
                 raise TimeoutError("the TLS handshake timed out")
     except BaseException:
         tls.close()

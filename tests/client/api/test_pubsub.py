@@ -222,7 +222,7 @@ def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
         thread = threading.Thread(target=listen)
         thread.start()
         client.publish("news", "1")
-        cluster.wait_until(lambda: len(found) == 2 and messages._listener.in_use.locked(), "it waits for the next one")
+        cluster.wait_until(lambda: len(found) == 2 and messages._turns.get().in_use.locked(), "it waits again")
         with pytest.raises(RedisError, match="another thread"):
             messages.get_message()
         messages.close()
@@ -267,3 +267,25 @@ async def test_a_cancelled_wait_loses_no_message(cluster: TestCluster) -> None:
                             found.append((await messages.get_message(timeout=None) or {})["data"])
                             patience_s = shortest_s
         assert found == [b"%d" % number for number in range(300)]
+
+
+async def test_others_change_the_subscriptions_while_one_waits(cluster: TestCluster, subscribe: Subscribe) -> None:
+    messages = await subscribe(cluster, "first", socket_timeout=None)
+    received = {f"channel-{number}": trio.Event() for number in range(30)}
+
+    async def read() -> None:
+        for _ in received:
+            received[(await messages.get_message(timeout=TIMEOUT_S))["channel"]].set()
+
+    async def use(channels: list[str]) -> None:
+        for channel in channels:
+            await messages.ssubscribe(channel)
+            assert publisher.spublish(channel, "hello") == 1
+            await received[channel].wait()
+            await messages.sunsubscribe(channel)
+
+    with ClusterClient(startup_nodes=cluster.addresses, socket_timeout=TIMEOUT_S) as publisher:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read)
+            for start in range(3):
+                nursery.start_soon(use, [*received][start::3])

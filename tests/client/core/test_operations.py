@@ -11,7 +11,6 @@ from pyredis_cluster.client.core.effects import Batch, Exchange, Lease, Release,
 from pyredis_cluster.client.core.operations import ROUND_REQUESTS_MAX, Operation, Operations
 from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.core.routing import Router
-from pyredis_cluster.client.core.scan import ScanState
 from pyredis_cluster.client.core.transactions import TransactionState
 from pyredis_cluster.client.protocol.errors import (
     ClusterDownError,
@@ -578,38 +577,6 @@ def test_a_watched_transaction_that_is_lost_may_have_been_applied() -> None:
     with pytest.raises(ConnectionLostError) as caught:
         cluster.run(state.execute(queue))
     assert caught.value.maybe_applied
-
-
-def test_scan_covers_all_primaries() -> None:
-    cluster = FakeCluster()
-    pages = {
-        (A, b"0"): [b"7", [b"a1"]],
-        (A, b"7"): [b"0", [b"a2"]],
-        (B, b"0"): [b"0", [b"b1"]],
-    }
-    cluster.rules.append(
-        lambda address, command: pages[address, command[1]] if command[0] == b"SCAN" else NotImplemented
-    )
-    state = ScanState(cluster.operations, [b"COUNT", b"1"])
-    keys = []
-    while not state.done:
-        keys += cluster.run(state.next_page())
-    assert sorted(keys) == [b"a1", b"a2", b"b1"]
-
-
-def test_a_scan_of_a_shard_starts_again_when_its_primary_has_changed() -> None:
-    cluster = FakeCluster()
-    cluster.slots = [[0, 16383, [b"a", 1]]]
-    pages = {(A, b"0"): [b"7", [b"k1"]], (B, b"0"): [b"0", [b"k1", b"k2"]], (B, b"7"): [b"0", [b"k2"]]}
-    cluster.rules.append(
-        lambda address, command: pages[address, command[1]] if command[0] == b"SCAN" else NotImplemented
-    )
-    state = ScanState(cluster.operations, [])
-    keys = cluster.run(state.next_page())
-    cluster.router.adopt([(0, 16383, type(cluster.router.slots.shards[0])(B))], cluster.now_ms)  # type: ignore[misc]
-    while not state.done:
-        keys += cluster.run(state.next_page())
-    assert set(keys) == {b"k1", b"k2"}
 
 
 def test_publishes_to_one_channel_go_to_one_node() -> None:

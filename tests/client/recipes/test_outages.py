@@ -19,6 +19,7 @@ import trio
 import trio.testing
 from pyredis_cluster import ClusterClient, TrioClusterClient
 from pyredis_cluster.client.recipes import base, breaker, drivers, probe, sender
+from pyredis_cluster.client.transport import clock
 from pyredis_cluster.recipes import Cache, Decision, FixedWindow, OverloadedError, UnavailableError, WriteBehindCache
 from pyredis_cluster.testing import LocalCluster, LocalNode
 from redis.backoff import ConstantBackoff
@@ -466,7 +467,7 @@ def test_an_open_breaker_holds_back_only_reads_and_only_briefly(monkeypatch: pyt
     for write in (lambda: cache.set("k", 1), lambda: cache.invalidate("k")):
         with pytest.raises(redis.AuthenticationError):
             write()
-    monkeypatch.setattr(breaker, "time", Mock(monotonic=lambda: time.monotonic() + PATIENT_S))
+    monkeypatch.setattr(breaker, "clock", Mock(monotonic=lambda: clock.monotonic() + PATIENT_S))
     for _ in range(3):
         with pytest.raises(redis.AuthenticationError):
             cache.get("k")

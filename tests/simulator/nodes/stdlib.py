@@ -49,6 +49,7 @@ def simulate_stdlib(scheduler: Scheduler, rng: Random) -> None:
     system = SimpleNamespace(system="Simulated", release="1", machine="any")
     replacements = {
         "time.monotonic": lambda: scheduler.now_s,
+        "pyredis_cluster.client.transport.clock.monotonic": lambda: scheduler.now_s,
         "time.sleep": scheduler.sleep,
         "secrets.token_bytes": rng.randbytes,
         "select.poll": lambda: current_process(scheduler).create_poll(),

@@ -1,0 +1,125 @@
+"""The bundled client, while whole nodes migrate slots, fail over and restart."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from itertools import islice
+from random import Random
+from typing import Any
+
+import pytest
+import redis
+from pyredis_cluster import ClusterClient
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+pytestmark = pytest.mark.exhaustive
+
+KEYS = [b"{%d}%d" % (tag, number) for tag in range(24) for number in range(3)]
+
+
+def connect(world: World, **options: Any) -> ClusterClient:
+    client = ClusterClient(world.host_of(world.nodes[0]), world.nodes[0].address.port, **options)
+    client.mset(dict.fromkeys(KEYS, 1))
+    settle(world)
+    return client
+
+
+def choose_move(world: World, rng: Random) -> tuple[int, Node, Node]:
+    source, target = rng.sample(world.list_primaries(), 2)
+    return rng.choice([slot for slot in map(key_slot, KEYS) if source.core.myself.owned >> slot & 1]), source, target
+
+
+def move_atomically(world: World, rng: Random) -> Iterator[None]:
+    slot, source, target = choose_move(world, rng)
+    lowest = (source.core.myself.owned & -source.core.myself.owned).bit_length() - 1
+    ranges = [each for each in sorted({lowest, slot}) for _ in range(2)]
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.core.myself.id)
+    yield
+    wait_for(world, lambda: not source.core.myself.owned >> slot & 1)
+
+
+def move_key_by_key(world: World, rng: Random) -> Iterator[None]:
+    slot, source, target = choose_move(world, rng)
+    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
+    for key in source.call("CLUSTER", "GETKEYSINSLOT", slot, len(KEYS)):
+        source.call("MIGRATE", target.address.host, target.address.port, key, 0, 1000)
+        yield
+    for node in (target, source):
+        node.call("CLUSTER", "SETSLOT", slot, "NODE", target.core.myself.id)
+
+
+def fail_over(world: World, rng: Random) -> Iterator[None]:
+    (replica := rng.choice(world.list_replicas())).call("CLUSTER", "FAILOVER")
+    yield
+    wait_for(world, lambda: not replica.data.state.is_replica)
+
+
+def restart_empty(world: World, rng: Random) -> Iterator[None]:
+    (primary := rng.choice(world.list_primaries())).process.terminate(signal.SIGKILL)
+    primary.start()
+    yield
+
+
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 20))])
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_scans_miss_no_key(world: World, seed: int) -> None:
+    rng, changes = Random(seed), [move_atomically, move_key_by_key, fail_over, restart_empty] * 2
+    rng.shuffle(changes)
+    scans: list[set[bytes]] = []
+
+    def keep_scanning(client: ClusterClient) -> None:
+        while changes:
+            scans.append(found := set())
+            for key in client.scan_iter(count=3):
+                found.add(key)
+                world.scheduler.sleep(rng.random() / 200)
+
+    threads = [world.operator.spawn("scan", lambda each=each: keep_scanning(each)) for each in [connect(world)] * 4]
+    while changes:
+        for _ in changes[-1](world, rng):
+            world.scheduler.sleep(rng.random() / 10)
+        settle(world)
+        changes.pop()
+    for thread in threads:
+        thread.join()
+    assert scans and not [{*KEYS} - found for found in scans if found != {*KEYS}]
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_scan_raises_while_a_slot_stays_half_moved(world: World) -> None:
+    client = connect(world, retry_timeout_ms=500)
+    next(move_key_by_key(world, Random(1)))
+    with pytest.raises(redis.exceptions.TryAgainError, match="incomplete"):
+        list(client.scan_iter())
+
+
+@pytest.mark.parametrize("rules", ["+@all", "+@all -info -cluster|nodes"])
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_scan_follows_slots_to_a_node_that_it_has_finished(world: World, rules: str) -> None:
+    first, second = world.nodes
+    for node in world.nodes:
+        node.call("ACL", "SETUSER", "app", "on", "nopass", "~*", *rules.split())
+    scan = connect(world, username="app", protocol=3, decode_responses=True).scan_iter(count=3)
+    found = [*islice(scan, first.call("DBSIZE") + 1)]
+    second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 8192, 15000, "NODE", first.core.myself.id)
+    world.scheduler.sleep(2)
+    assert {key.encode() for key in (*found, *scan)} == {*KEYS}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_scan_keeps_its_cursor_only_for_the_same_process(world: World, restarts: bool) -> None:
+    [node], scan = world.nodes, connect(world).scan_iter(count=3)
+    first = next(scan)
+    node.call("CLIENT", "KILL", "TYPE", "normal")
+    if restarts:
+        node.process.terminate(signal.SIGKILL)
+        node.start()
+    settle(world)
+    assert (first in scan) == restarts
