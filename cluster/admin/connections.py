@@ -34,6 +34,8 @@ _SAVING_SUBCOMMANDS = (
     "MIGRATESLOTS", "REPLICATE", "RESET", "SET-CONFIG-EPOCH", "SETSLOT",
 )  # fmt: skip
 _SAVING_TIMEOUTS = 5
+# Any command can queue behind the saves of the AOF, nodes.conf and the catalog.
+_BLOCKING_FSYNCS_MAX = 8
 # Limits the replies that the node and this process buffer.
 PIPELINE_COMMANDS_MAX = 2_048
 # Nodes are queried in parallel, so that the timeouts of unreachable nodes overlap.
@@ -119,11 +121,13 @@ class Access:
 class AdminConnection(Closeable):
     """A connection to one node that opens on first use and reopens after a failure or a fork."""
 
-    __slots__ = ("_connection", "access", "address")
+    __slots__ = ("_connection", "access", "address", "fsync_ms")
 
     def __init__(self, address: Address, access: Access) -> None:
         self.address = address
         self.access = access
+        self.fsync_ms = 0
+        """How long the node's fsyncs take, if it has reported that."""
         self._connection: Connection | None = None
 
     def __repr__(self) -> str:
@@ -149,6 +153,7 @@ class AdminConnection(Closeable):
             default_ms = self.access.timeout_ms * ceil(len(batch) / COMMANDS_PER_TIMEOUT)
             if any(len(args) > 1 and args[0] == "CLUSTER" and args[1] in _SAVING_SUBCOMMANDS for args in batch):
                 default_ms *= _SAVING_TIMEOUTS
+            default_ms += _BLOCKING_FSYNCS_MAX * self.fsync_ms
             try:
                 replies += self._connect().pipeline(batch, default_ms if timeout_ms is None else timeout_ms)
             except TransportError as error:

@@ -542,7 +542,9 @@ def read_member(connection: AdminConnection, *, allow_standalone: bool = False) 
     nodes, cluster_info, info = (reply.decode(errors="replace") for reply in replies)
     views = {view.node_id: view for view in parse_cluster_nodes(nodes)}
     modules = dict(re.findall(r"^module:name=([^,]+),ver=(-?\d+)", info, re.MULTILINE))
-    return Member(connection, views, parse_info(cluster_info), parse_info(info), modules, (started_s, time.monotonic()))
+    fields = parse_info(info)
+    connection.fsync_ms = int(fields.get("cluster_fsync_ms", 0))
+    return Member(connection, views, parse_info(cluster_info), fields, modules, (started_s, time.monotonic()))
 
 
 def read_topology(
