@@ -118,7 +118,8 @@ def _choose_sync_settings(nodes: Sequence[Member], replicas: int) -> dict[str, s
         if not node.is_pyredis:
             raise OperatorError(f"{node.address} does not support --durability sync. Nothing was changed.")
     settings = sync_settings(replicas)
-    if all(node.info["aof_enabled"] == "1" for node in nodes):
+    # `everysec` is no choice: it is the default, and loses acknowledged writes when all nodes are killed.
+    if all(read_settings(node.connection, ["appendfsync"])["appendfsync"] == "no" for node in nodes):
         del settings["appendfsync"]
     if minimum := max(int(read_settings(node.connection, [MIN_REPLICAS])[MIN_REPLICAS]) for node in nodes):
         settings[MIN_REPLICAS] = str(minimum)

@@ -8,6 +8,7 @@ import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.durability import sync_settings
 from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.apply.observe import Observation
 from pyredis_cluster.apply.planner import choose_step
 from pyredis_cluster.apply.runner import MATCHES, Runner
@@ -226,3 +227,15 @@ def test_new_cluster_can_disable_the_default_user(world: World) -> None:
     entries = {"users": "user admin >secret on ~* &* +@all\nuser default off", "masteruser": "admin"}
     Runner(file_of(world.nodes, **entries), Access("admin"), lambda _: None, may_create=True).converge()
     assert not any(node.data.users.default.enabled for node in world.nodes)
+
+
+@pytest.mark.parametrize(("before", "after"), [("everysec", "always"), ("no", "no")])
+@simulated(topology="cluster", shards=1, replicas=0, persistence="everysec")
+def test_sync_cluster_does_not_keep_the_default_fsync_policy(world: World, before: str, after: str) -> None:
+    [node] = world.nodes
+    wipe(node)
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    node.call("CONFIG", "SET", "appendfsync", before)
+    create_cluster([node.address], 0, world.access, print, durability="sync")
+    assert node.data.config.appendfsync == after

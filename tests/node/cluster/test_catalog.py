@@ -90,7 +90,7 @@ def test_node_that_restarts_without_a_majority_gives_applications_no_data(world:
     kill(*world.data_nodes)
     first.start()
     wait_for(world, lambda: first.is_ready)
-    for command in (["KEYS", "*"], ["FLUSHALL"]):
+    for command in (["KEYS", "*"], ["FLUSHALL"], ["CLUSTER", "GETKEYSINSLOT", 0, 1], ["CLUSTERSCAN", 0]):
         with pytest.raises(NodeRefused, match="CLUSTERDOWN"):
             log_in(world, first, "app", "app").call(*command)
 
