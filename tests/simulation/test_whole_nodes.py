@@ -13,7 +13,7 @@ from pyredis_cluster.node.host.system import Host
 from tests.simulator.nodes.bugs import BUGS
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.process import Process
-from tests.simulator.nodes.plan import Plan
+from tests.simulator.nodes.plan import SLIPS, Plan
 from tests.simulator.nodes.truth import rules
 
 ROOT = Path(__file__).parents[2]
@@ -60,8 +60,11 @@ def test_planner_converges_under_faults(seeds: str) -> None:
     "seeds", [pytest.param("10", marks=pytest.mark.system), pytest.param("0-99", marks=pytest.mark.long)]
 )
 def test_mistakes_with_apply_lose_nothing(seeds: str) -> None:
-    slips = "wrong-unit", "wrong-address", "file-of-another-cluster", "rival-files"
-    assert "[apply refuses" in simulate(seeds, "--timeline", *(f"--fault={name}" for name in slips))
+    assert "[apply refuses" in simulate(seeds, "--timeline", *(f"--fault={name}" for name in SLIPS))
+
+
+def test_ordinary_seeds_have_every_slip() -> None:
+    assert {*SLIPS} <= {step.fault for seed in range(100) for step in Plan.choose(seed).steps}
 
 
 @pytest.mark.long

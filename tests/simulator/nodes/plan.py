@@ -14,6 +14,8 @@ from .settings import Settings
 STEPS_MIN = 22
 SLOW_STEPS_MIN = 6
 """Slow machines idle for longer in each episode, which takes CPU time too."""
+SLIPS = "wrong-unit", "wrong-address", "file-of-another-cluster", "rival-files"
+"""Every run of a cluster ends with one. It comes last, because it may change the number of shards and replicas."""
 
 
 @dataclass(frozen=True)
@@ -58,6 +60,11 @@ class Plan:
                 hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.2])) * settings.slowdown
                 steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))
         steps.append(Step(len(steps), next(episodes), "drills", delay_s=0, log_lines=0, hold_s=0))
+        if slips := [name for name in SLIPS if FAULTS[name].applies(settings)]:
+            episode, slip = next(episodes), FAULTS[rng.choice(slips)]
+            [other] = rng.choices(usable, [*weights.values()])
+            for kind in [slip] if slip.runs_alone or other.runs_alone else [slip, other]:
+                steps.append(Step(len(steps), episode, kind.name, rng.uniform(0, 0.05), log_lines=0, hold_s=0.1))
         return cls(seed, settings, tuple(steps))
 
     def keep(self, numbers: Collection[int]) -> Self:

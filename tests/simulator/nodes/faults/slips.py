@@ -1,4 +1,4 @@
-"""The operator's mistakes with `apply`. A run has them only on request, as in `--fault wrong-unit`."""
+"""The operator's mistakes with `apply`. A cluster's run ends with one, and `--fault wrong-unit` adds more."""
 
 from __future__ import annotations
 
