@@ -608,7 +608,7 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
     seed = next(iter(topology.members.values()))
     prefers_name = any(view.address and view.address.hostname for view in unknown.values()) and _is_behind_nat(seed)
     for result in in_parallel(lambda view: _try_read(view, access, prefers_name=prefers_name), list(unknown.values())):
-        if isinstance(result, Member) and result.is_outside(topology.cluster_id):
+        if isinstance(result, Member) and (result.is_outside(topology.cluster_id) or _has_moved(result, seed)):
             result.connection.close()
             topology.unreachable[result.node_id] = UnreachableNode(unknown[result.node_id], "it is in another cluster")
         elif isinstance(result, Member):
@@ -616,6 +616,14 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         else:
             topology.unreachable[result.view.node_id] = result
     return found
+
+
+def _has_moved(node: Member, seed: Member) -> bool:
+    """Return whether a node that `seed` lists was reset and has joined another cluster, where one of them has no ID."""
+    if node.cluster_id and seed.cluster_id:
+        return False
+    ours = {seed.node_id, *(node_id for node_id, view in seed.views.items() if view.ranges)} - {node.node_id}
+    return ours.isdisjoint(node.views) and any(node.views[each].ranges for each in node.views.keys() - seed.views)
 
 
 def _is_behind_nat(member: Member) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from .._util.terminal import counted
@@ -15,7 +14,7 @@ from ..admin.durability import Durability
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
-from ..errors import ClusterUnready, NodeRefused, OperatorError
+from ..errors import ClusterUnready, OperatorError
 from ..resharding.migrate_slots import list_jobs
 from ..resharding.reshard import Resharder, plan_goals
 from .observe import Observation
@@ -93,8 +92,7 @@ class AssignSlots(Step):
     def run(self, cluster: Observation) -> None:
         if not cluster.state.owners:
             membership.prepare_founders([*cluster.nodes.values()])
-            with suppress(NodeRefused):  # CONFIG may be forbidden. The first change then makes the ID.
-                _create_catalog(cluster)
+            _create_catalog(cluster)
         for node, bounds in self.ranges:
             cluster.nodes[node.id].connection.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
 

@@ -407,7 +407,7 @@ class LaunchedCluster:
         return f"{scheme}://{login}{Address(self.host, self.nodes[0].gateway_port)}/1"
 
     def lay_out(self, shards: Sequence[ShardLayout]) -> None:
-        """Write each new node's nodes.conf, so that they start as a complete cluster without MEET or ADDSLOTS.
+        """Write each new node's nodes.conf and catalog, so that they start as a cluster without MEET or ADDSLOTS.
 
         Nodes that are in no shard become witnesses.
         """
@@ -423,9 +423,11 @@ class LaunchedCluster:
             records[shard.primary] = replace(records[shard.primary], slots=slots, config_epoch=epoch, flags=0)
             for at in shard.replicas:
                 records[at] = replace(records[at], primary_id=primary_id, shard_id=primary_id, flags=0)
+        catalog = Catalog().apply(Change(1 + secrets.randbits(60), "The cluster was created", {}))
         for address, node_id in ids.items():
             path = self.node_directory(address.port) / NODES_FILE_NAME
             path.write_text(initial_text(records.values(), node_id))
+            store.CatalogStore(str(path)).save(Holding(catalog))
 
     def lay_out_sentinels(self) -> None:
         """Add to each new node's config, so that they start as a primary, its replicas and their Sentinels."""

@@ -157,20 +157,24 @@ class Membership:
         if len(packed) + len(padding) < MEET_PADDED_BYTES:
             raise Dropped("truncated")
         if not self._config.allow_data_loss:
-            self._admit_inviter(message, source, is_known=sender is not None)
+            self._admit_inviter(sender, message, source)
         known = sender is not None and sender.boot == message.boot
         challenge = 0 if known else self._replay_protection.challenge(message.sender, met_at=dialled).nonce
         self._outbox.send(source, Kind.MEET_PONG, (nonce, source[0], self._records.introduction(), challenge))
 
-    def _admit_inviter(self, message: Message, source: Address, *, is_known: bool) -> None:
+    def _admit_inviter(self, sender: ClusterNode | None, message: Message, source: Address) -> None:
         """Raise Dropped unless this node and the inviter may be in one cluster now."""
         padding = message.body[3].ljust(_INVITER_VIEW.size, b"\0")
         expected_id, assigned, unsharded_digest, their_id, has_peers = _INVITER_VIEW.unpack_from(padding)
         our_id = self._view.find_cluster_id()
-        # 1. A member is reset, and joins another cluster. 2. The first cluster still knows it, and invites it again.
         if their_id and our_id and their_id != our_id:
             self._reject(message, source, f"its cluster has the ID {their_id:016x}, and this one {our_id:016x}")
-        if is_known or expected_id.hex() == self._myself.id:
+        # 1. A member is reset, keeps its node ID, and joins another cluster. 2. The first cluster still knows that ID,
+        # and one invites the other. So a node ID shows membership only until a reset, which changes the generation.
+        has_same_id, generation = bool(their_id and our_id), unpack_record(message.body[2]).generation
+        if sender is not None and (has_same_id or sender.record.generation == generation):
+            return
+        if expected_id.hex() == self._myself.id and (has_same_id or not self._myself.record.generation):
             return
         slots, earlier, now_ms = slot_set.decode(assigned), self._invitation, self._clock.now_ms
         if conflict := self._find_conflict(slots, unsharded_digest):
@@ -250,9 +254,10 @@ class Membership:
     def _is_of_this_cluster(self, newcomer: NodeRecord) -> bool:
         # 1. This node is reset, and joins another cluster. 2. The first cluster still knows it. 3. A new member of the
         # first cluster introduces itself, and the two clusters merge.
-        cluster_id = self._view.find_cluster_id()
-        may_have_missed_id = not cluster_id and not self._health.confirmed and not self._myself.is_learner
-        return newcomer.catalog.origin == cluster_id or may_have_missed_id
+        if cluster_id := self._view.find_cluster_id():
+            return newcomer.catalog.origin == cluster_id
+        may_have_missed_id = not self._health.confirmed and not self._myself.is_learner
+        return not self._myself.record.generation and (not newcomer.catalog.origin or may_have_missed_id)
 
     def _welcome(self, node_id: str, my_ip: str) -> None:
         """Complete a MEET with the given node, which reached this one at `my_ip`."""

@@ -98,19 +98,25 @@ def test_nodes_that_have_met_each_other_cannot_bring_their_mode_into_a_cluster(w
     assert len(member.core.nodes) == 4
 
 
-@pytest.mark.parametrize("is_invited", [False, True])
+@pytest.mark.parametrize("with_id", ["", "first", "second", "first second"])
+@pytest.mark.parametrize("contact", ["is invited", "invites", "newcomer"])
 @in_two_shards
-def test_member_that_has_moved_to_another_cluster_does_not_connect_the_two(world: World, is_invited: bool) -> None:
+def test_member_that_has_moved_to_another_cluster_does_not_connect_the_two(
+    world: World, contact: str, with_id: str
+) -> None:
     member, moved, other = world.nodes[0], world.nodes[3], start_empty_node(world)
     other.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    for node in (member, other):
-        node.call("CATALOG", "CREATE")
+    assert not member.core.view.find_cluster_id()
+    for name in with_id.split():
+        (member if name == "first" else other).call("CATALOG", "CREATE")
     moved.call("CLUSTER", "RESET")  # It keeps its ID, and the first cluster has not forgotten it.
     other.call("CLUSTER", "MEET", *moved.client_endpoint)
     world.scheduler.sleep(2)
-    inviter, invited = (member, moved) if is_invited else (moved, member)
+    meetings = {"is invited": (member, moved), "invites": (moved, member)}
+    inviter, invited = meetings.get(contact) or (member, start_empty_node(world))
     inviter.call("CLUSTER", "MEET", *invited.client_endpoint)
-    world.scheduler.sleep(2)
-    assert (len(member.core.nodes), len(other.core.nodes)) == (4, 2)
+    world.scheduler.sleep(5)
+    size = 4 + (contact == "newcomer")
+    assert (len(member.core.nodes), len(other.core.nodes)) == (size, 2)
     with read_topology([member.address], world.access) as topology:
-        assert (len(topology.members), [*topology.unreachable]) == (3, [moved.core.myself.id])
+        assert (len(topology.members), [*topology.unreachable]) == (size - 1, [moved.core.myself.id])

@@ -69,7 +69,6 @@ def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes
     Lets the first node of a new cluster accept changes before it has slots, and returns the new version.
     Complexity: O(N) where N is the size of the catalog
     """
-    _require_local_command(server, client, b"CONFIG", b"SET")
     return _reply_later(server, client, args, _find_service(server, client).create(client))
 
 

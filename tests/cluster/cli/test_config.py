@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from hashlib import sha256
 from pathlib import Path
 
@@ -169,3 +170,9 @@ def test_new_local_node_gets_the_users_that_were_set_at_run_time() -> None:
     assert "lacked the cluster's users" in succeed("add-node", "--port", free_port())
     succeed("restart")
     assert "2 users, the same on 2 nodes" in succeed("acl", "check")
+
+
+def test_local_cluster_has_an_id_from_the_start() -> None:
+    create("--nodes", 2)
+    first, second = re.findall(r"cluster_id:(\w+)", succeed("call", "--all", "info", "cluster"))
+    assert first == second
