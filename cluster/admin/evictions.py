@@ -1,4 +1,4 @@
-"""Foresee the evictions that new settings would cause, and notice those that a tool's keys have caused."""
+"""Foresee what new settings would lose, and notice the evictions that a tool's keys have caused."""
 
 from __future__ import annotations
 
@@ -11,40 +11,67 @@ from pyredis_cluster.node.protocol.errors import CommandError
 from .._util.terminal import counted
 from ..errors import ClusterUnready, NodeUnreachable, OperatorError
 from .connections import AdminConnection
+from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
+from .settings import read_settings
 from .topology import Member, parse_info
 from .waiting import wait_for
 
 INDEXING_TIMEOUT_S = 600.0
+_PERSISTENCE = ("appendonly", "save")
 
 
-def list_memory_losses(members: Iterable[Member], settings: Mapping[str, str | None]) -> Iterator[Loss]:
-    """Yield a loss for each node whose keys would no longer fit. None stands for a setting that is to be unset."""
+def list_setting_losses(
+    members: Iterable[Member], settings: Mapping[str, str | None], incoming_bytes: Mapping[str, int] = {}
+) -> Iterator[Loss]:
+    """Yield a loss for each node whose keys would no longer fit, or would no longer be saved.
+
+    None stands for a setting that is to be unset. `incoming_bytes` has the keys that are loaded first, by node ID.
+    """
     for member in (each for each in members if not each.myself.is_witness):
-        try:
-            limit_bytes = int(_predict_setting(member, settings, "maxmemory"))
-            policy = _predict_setting(member, settings, "maxmemory-policy")
-        except CommandError:
-            return  # The node rejects the whole change.
-        old_bytes, used_bytes = int(member.info["maxmemory"]), int(member.info["used_memory"])
-        starts_evicting = _rank_policy(policy) > _rank_policy(member.info["maxmemory_policy"])
-        if 0 < limit_bytes < used_bytes and (starts_evicting or not 0 < old_bytes <= limit_bytes):
-            effect = "reject writes" if policy == "noeviction" else f"evict up to {counted(member.key_count, 'key')}"
-            yield Loss(
-                Risk.EVICTION,
-                f"{member.address} uses {used_bytes:,} bytes, so with a maxmemory of {limit_bytes:,} bytes "
-                f"(now {old_bytes:,}) and {policy} it would {effect}",
-                "Give a higher limit with its unit, as in 2gb",
-            )
+        incoming = incoming_bytes.get(member.node_id, 0)
+        with suppress(CommandError):  # The node rejects the whole change.
+            yield from _list_memory_losses(member, settings, incoming)
+            if (member.key_count or incoming) and settings.keys() & _PERSISTENCE:
+                yield from _list_persistence_losses(member, settings)
 
 
-def _predict_setting(member: Member, settings: Mapping[str, str | None], name: str) -> str:
-    field = name.replace("-", "_")
-    if name not in settings:
-        return member.info[field]
-    if (value := settings[name]) is None:
-        return member.info.get(f"cluster_unset_{field}", member.info[field])
-    return Config().parse_shared({name: value})[name]
+def _list_memory_losses(member: Member, settings: Mapping[str, str | None], incoming_bytes: int) -> Iterator[Loss]:
+    old_bytes, old_policy = int(member.info["maxmemory"]), member.info["maxmemory_policy"]
+    new = _predict_settings(member, {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy}, settings)
+    limit_bytes, policy, used_bytes = int(new["maxmemory"]), new["maxmemory-policy"], int(member.info["used_memory"])
+    # Incoming keys may replace the existing keys.
+    used_bytes = max(used_bytes, incoming_bytes) if member.key_count else used_bytes + incoming_bytes
+    starts_evicting = _rank_policy(policy) > _rank_policy(old_policy)
+    if 0 < limit_bytes < used_bytes and (starts_evicting or not 0 < old_bytes <= limit_bytes):
+        keys = "restored keys" if incoming_bytes else f"up to {counted(member.key_count, 'key')}"
+        effect = "reject writes" if policy == "noeviction" else f"evict {keys}"
+        yield Loss(
+            Risk.EVICTION,
+            f"{member.address} needs {used_bytes:,} bytes, so with a maxmemory of {limit_bytes:,} bytes "
+            f"(now {old_bytes:,}) and {policy} it would {effect}",
+            "Omit --settings" if incoming_bytes else "Give a higher limit with its unit, as in 2gb",
+        )
+
+
+def _list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
+    old = read_settings(member.connection, _PERSISTENCE)
+    new = _predict_settings(member, old, settings)
+    if new["appendonly"] == "no" and not new["save"] and new != old:
+        problem = f"{member.address} would stop saving its keys, so a restart of its shard would lose them"
+        yield Loss(Risk.DATA, problem, "Keep `appendonly` or `save`")
+    elif member.is_sync and (old["appendonly"], new["appendonly"]) == ("yes", "no"):
+        yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
+
+
+def _predict_settings(member: Member, old: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    new = {**old}
+    for name in old.keys() & changes:
+        if (value := changes[name]) is None:
+            new[name] = member.info.get(f"cluster_unset_{name.replace('-', '_')}", old[name])
+        else:
+            new |= Config().parse_shared({name: value})
+    return new
 
 
 def _rank_policy(policy: str) -> int:

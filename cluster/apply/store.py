@@ -13,7 +13,7 @@ from pyredis_cluster.node.config.table import SECRET_LINES
 from ..admin.acl import DEFAULT_USER
 from ..admin.catalog import NAME, SPEC, change_catalog, preview_entries, set_entries
 from ..admin.durability import SYNC_SETTINGS
-from ..admin.evictions import list_memory_losses
+from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
@@ -79,7 +79,7 @@ def plan_store(spec: ClusterSpec, cluster: Observation) -> StoreSpec | None:
         return None
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
     lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
-    losses = *list_memory_losses(members, writes), *_list_member_losses(spec, state)
+    losses = *list_setting_losses(members, writes), *_list_member_losses(spec, state)
     return StoreSpec((*lines, "store the desired state"), request, changes, losses, is_partial)
 
 

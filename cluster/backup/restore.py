@@ -11,7 +11,7 @@ import itertools
 import json
 import secrets
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 
 import msgpack
@@ -25,8 +25,8 @@ from pyredis_cluster.node.storage.keyspace.slots import key_slot
 from ..admin.catalog import LOGIN_ENTRIES
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
-from ..admin.evictions import require_no_evictions
-from ..admin.losses import Loss, Risk
+from ..admin.evictions import list_setting_losses, require_no_evictions
+from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.topology import Member, Topology
 from ..admin.values import AnyValue, estimate_bytes, linked_keys_of, to_payload
@@ -34,6 +34,7 @@ from ..errors import NodeRefused, OperatorError
 from .create import Manifest, ShardFile, list_backups, read_manifest, try_read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
+from .retention import can_replace
 from .storage import MANIFEST, Location, is_backup
 
 CALL_TIMEOUT_MS = 60_000.0
@@ -42,19 +43,24 @@ ProgressCallback = Callable[[int, int], None]
 """Called with the additional bytes read and keys written."""
 
 
-def newest_backup(directory: Location) -> Location:
-    """Return `directory` if it is a backup, or else the newest backup in it."""
+def newest_backup(directory: Location, allowed: Collection[Risk] = ()) -> Location:
+    """Return `directory` if it is a backup, or else the newest backup in it. Raise LossRefused if that lacks keys."""
     if is_backup(directory):
         return directory
     inside = list_backups(directory)
     if not inside:
         raise OperatorError(f"{directory} contains no backup")
     read_manifest(max(inside, key=str))  # If that is damaged, it may have been the newest.
-    newest = {each.cluster_id: (path, each) for path in inside if (each := try_read_manifest(path)) and each.cluster_id}
+    found = [(path, each) for path in inside if (each := try_read_manifest(path))]
+    newest = {each.cluster_id: (path, each) for path, each in found if each.cluster_id}
     if len(newest) > 1:
         choices = ", ".join(f"{path} ({each.cluster_name or each.cluster_id})" for path, each in newest.values())
         raise OperatorError(f"{directory} has backups of several clusters. Name one. The newest of each are: {choices}")
-    return inside[-1]
+    chosen, manifest = found[-1]
+    if fuller := [path for path, each in found if not can_replace(manifest, each)]:
+        problem = f"the newest backup, {chosen}, lacks most keys of at least one shard of {fuller[-1]}"
+        require_allowed([Loss(Risk.DATA, problem, "Name the backup that you want")], allowed)
+    return chosen
 
 
 def list_overwrite_losses(manifest: Manifest, topology: Topology) -> Iterator[Loss]:
@@ -94,7 +100,14 @@ def read_saved_entries(directory: Location, *, users: bool) -> dict[str, str]:
 
 
 def restore(
-    seeds: Sequence[Address], access: Access, directory: Location, *, replace: bool, on_progress: ProgressCallback
+    seeds: Sequence[Address],
+    access: Access,
+    directory: Location,
+    *,
+    replace: bool,
+    on_progress: ProgressCallback,
+    settings: Mapping[str, str] = {},
+    allowed: Collection[Risk] = (),
 ) -> list[str]:
     """Load a backup as `load_snapshots` does. Also raise OperatorError if a file is damaged."""
     manifest = read_manifest(directory)
@@ -111,11 +124,24 @@ def restore(
             )
             for shard in manifest.shards
         ]
-        return load_snapshots(snapshots, Servers(seeds, access), replace=replace, on_progress=on_progress)
+        return load_snapshots(
+            snapshots,
+            Servers(seeds, access),
+            replace=replace,
+            on_progress=on_progress,
+            settings=settings,
+            allowed=allowed,
+        )
 
 
 def load_snapshots(
-    snapshots: Sequence[Snapshot], target: Servers, *, replace: bool, on_progress: ProgressCallback
+    snapshots: Sequence[Snapshot],
+    target: Servers,
+    *,
+    replace: bool,
+    on_progress: ProgressCallback,
+    settings: Mapping[str, str] = {},
+    allowed: Collection[Risk] = (),
 ) -> list[str]:
     """Load the keys, functions and module metadata of RDB files, and return warnings about what was left out.
 
@@ -123,6 +149,7 @@ def load_snapshots(
         OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, linked keys
             would be in different slots, or a primary rejects a database or value format or lacks the memory. Later, if
             a node fails, runs out of memory or evicts keys; the keys written until then stay.
+        LossRefused: Before any write, if the keys would be lost under `settings`, which the caller applies afterwards.
     """
     with target.read() as layout:
         reject_unfinished_import(layout.primaries)
@@ -131,6 +158,8 @@ def load_snapshots(
         check_replicas(layout)
         needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
         check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
+        if settings:
+            require_allowed(list_setting_losses(layout.primaries, settings, needed), allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
         require_no_evictions(layout.primaries)

@@ -31,7 +31,7 @@ def delete_old(
     kept = [each for _, each in found[-keep:] if each]
     reasons = []
     for path, old in reversed(found[:-keep]):
-        if Risk.BACKUP in allowed or (old and any(_can_replace(new, old) for new in kept)):
+        if Risk.BACKUP in allowed or (old and any(can_replace(new, old) for new in kept)):
             delete_backup(path)
         elif old:
             kept.append(old)
@@ -42,7 +42,7 @@ def delete_old(
         require_allowed([Loss(Risk.BACKUP, "; ".join(reasons), "Restore or delete what was kept")], allowed)
 
 
-def _can_replace(new: Manifest, old: Manifest) -> bool:
+def can_replace(new: Manifest, old: Manifest) -> bool:
     """Return whether `new` has at least half as much data, both in all and in the slots of each old shard.
 
     Testing for an empty backup is not enough: a single shard may have returned empty, and clients keep writing to it.

@@ -145,7 +145,7 @@ def restore(
 
     DIRECTORY may be s3://BUCKET/PREFIX. If it holds several backups, the newest is used.
     """
-    chosen = newest_backup(path)
+    chosen = newest_backup(path, allowed)
     values = read_saved_entries(chosen, users=True) if users else {}
     values |= read_saved_entries(chosen, users=False) if settings else {}
     manifest = read_manifest(chosen)
@@ -155,7 +155,13 @@ def restore(
     size = sum(shard.bytes for shard in manifest.shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
         warnings = restore_backup(
-            target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress
+            target.running_seeds(),
+            target.access,
+            chosen,
+            replace=replace,
+            on_progress=on_progress,
+            settings=values,
+            allowed=allowed,
         )
     for warning in warnings:
         operator.console.print(warning, style="yellow", markup=False)

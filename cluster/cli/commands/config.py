@@ -16,7 +16,7 @@ from ..._util.terminal import counted
 from ...admin.acl import apply_users, find_password, read_users
 from ...admin.catalog import change_catalog, read_status, set_entries
 from ...admin.durability import wait_for_aof
-from ...admin.evictions import list_memory_losses
+from ...admin.evictions import list_setting_losses
 from ...admin.losses import Risk, require_allowed
 from ...admin.settings import apply_settings, canonical_name, is_node_local, persist_settings, read_settings
 from ...admin.topology import Member, Topology, on_each
@@ -73,7 +73,7 @@ def _show_setting(name: str, nodes: Mapping[str, Mapping[str, str]], *, is_secre
 
 @config.command("set", context_settings={"ignore_unknown_options": True})  # A value may be negative.
 @click.argument("words", nargs=-1, required=True, metavar="NAME VALUE [NAME VALUE]...")
-@allow_options(Risk.EVICTION)
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_target
 def set_command(operator: Operator, target: Target, words: tuple[str, ...], allowed: frozenset[Risk]) -> None:
     """Change settings on all nodes, including those that are down or join later.
@@ -85,14 +85,14 @@ def set_command(operator: Operator, target: Target, words: tuple[str, ...], allo
 
 @config.command("unset")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@allow_options(Risk.EVICTION)
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_target
 def unset_command(operator: Operator, target: Target, names: tuple[str, ...], allowed: frozenset[Risk]) -> None:
     """Undo `config set`, so that each node uses the value in its config file."""
     names = tuple(map(canonical_name, names))
     with target.read() as topology:
         _show_unreachable(topology)
-        require_allowed(list_memory_losses(topology.members.values(), dict.fromkeys(names)), allowed)
+        require_allowed(list_setting_losses(topology.members.values(), dict.fromkeys(names)), allowed)
         version = change_catalog(topology.members.values(), "UNSET", names)
         _report_change(operator, topology, version, names, "unset")
 
@@ -103,7 +103,7 @@ def change_values(
     """Give a cluster or a standalone server settings and users, as CATALOG SET takes them, and print the outcome."""
     with target.lock(), target.read(allow_standalone=True) as topology:
         _show_unreachable(topology)
-        require_allowed(list_memory_losses(topology.members.values(), values), allowed)
+        require_allowed(list_setting_losses(topology.members.values(), values), allowed)
         first, version = next(iter(topology.members.values())), 0
         with interrupts.deferred():
             if first.is_standalone:

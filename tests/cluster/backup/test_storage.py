@@ -108,3 +108,15 @@ def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Proc
     succeed(*restore, root / "1Z")
     succeed(*restore, root / "3Z", "--allow-data-loss")
     assert nodes["shop"].call("GET", "k") == b"staging"
+
+
+def test_restore_does_not_choose_an_emptied_backup(processes: Processes, tmp_path: Path) -> None:
+    node, root = processes.node(), tmp_path / "saved"
+    node.call("SET", "key", 1)
+    for name in ("1Z", "2Z", "3Z"):
+        succeed("backup", root / name, "--cluster", node.port)
+        node.call("FLUSHALL")
+    refused = run("restore", root, "--cluster", node.port)
+    assert refused.exit_code == 1 and "1Z" in refused.output
+    assert "0 keys" in succeed("restore", root, "--cluster", node.port, "--allow-data-loss")
+    assert "1 key" in succeed("restore", root / "1Z", "--cluster", node.port)

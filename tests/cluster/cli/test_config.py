@@ -176,3 +176,27 @@ def test_local_cluster_has_an_id_from_the_start() -> None:
     create("--nodes", 2)
     first, second = re.findall(r"cluster_id:(\w+)", succeed("call", "--all", "info", "cluster"))
     assert first == second
+
+
+def test_restore_checks_the_settings_before_it_loads_keys() -> None:
+    create("--nodes", 1)
+    succeed("call", "setrange", "large", 8_000_000, "x")
+    succeed("config", "set", "maxmemory", "6mb", "--allow-eviction")
+    succeed("backup", "saved")
+    succeed("config", "unset", "maxmemory")
+    succeed("call", "flushall")
+    assert "--allow-eviction" in fail("restore", "saved", "--settings")
+    assert "large" not in succeed("call", "keys", "*")
+    succeed("restore", "saved", "--settings", "--allow-eviction")
+
+
+@pytest.mark.parametrize("options", [("--set", "save="), ("--durability", "sync")])
+def test_turning_persistence_off_needs_a_flag(options: tuple[str, ...]) -> None:
+    create("--nodes", 1, *options)
+    succeed("config", "set", "appendonly", "yes")
+    succeed("call", "set", "key", 1)
+    assert "--allow-data-loss" in fail("config", "set", "appendonly", "NO")
+    if "sync" not in options:
+        assert "stop saving" in fail("config", "unset", "appendonly")
+    succeed("config", "set", "save", "")
+    succeed("config", "set", "appendonly", "no", "--allow-data-loss")
