@@ -84,7 +84,9 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
     primary, shard = topology.members.get(primary_id), topology.shard_of(primary_id)
     override = " --allow-data-loss" * topology.is_sync
     if not shard:
-        return f"Start one of its nodes, or give up their keys with `fix --with-unreachable-primaries{override}`."
+        return (
+            "Start one of its nodes, or give up their keys with `fix --with-unreachable-primaries --allow-data-loss`."
+        )
     best = find_best_copy(shard)
     if best is None:
         return "Wait until its nodes have loaded their data."

@@ -17,7 +17,7 @@ from ..networking.listeners import ListenError
 DAMAGE_REMEDY = (
     "Without its record of votes, the node needs a new ID. Keep its directory, and remove it with `pyredis-cluster "
     "del-node`. Then start it in an empty one and run `add-node`. If it was a primary without replicas, first run "
-    "`fix --with-unreachable-primaries`, and `import` its AOF directory or RDB file. "
+    "`fix --with-unreachable-primaries --allow-data-loss`, and `import` its AOF directory or RDB file. "
     "If you have edited nodes.conf, just remove its checksum."
 )
 RESERVE_MIN_BYTES = 64 << 10

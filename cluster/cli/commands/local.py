@@ -6,7 +6,7 @@ import json
 import signal
 from collections import deque
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import click
 from pyredis_cluster.gossip.model.slots import slot_ranges
@@ -17,14 +17,15 @@ from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.connections import Access
 from ...admin.sentinel import wait_for_group
-from ...errors import LaunchError
+from ...admin.topology import read_topology
+from ...errors import LaunchError, OperatorError
 from ...local import processes
 from ...local.launcher import LaunchedCluster, LaunchedNode
 from ...local.locate import find_named_node, local_clusters
 from ...local.logs import Logs
 from ...local.rolling_restart import rolling_restart
 from ..foreground import attached, foreground_option, show_log
-from ..options import Operator, confirm, with_local, with_local_login
+from ..options import Operator, confirm, local_access, with_local, with_local_login
 
 # The number of existing lines that `logs --follow` starts with.
 FOLLOWED_LINES = 20
@@ -196,10 +197,20 @@ def kill(operator: Operator, cluster: LaunchedCluster, nodes: tuple[str, ...], s
 def destroy(operator: Operator, cluster: LaunchedCluster, yes: bool) -> None:
     """Kill a local cluster and delete its data."""
     count = counted(len(cluster.nodes), "node")
-    confirm(f"Remove {count} in {cluster.directory} and delete all data?", yes)
+    if not yes:
+        confirm(f"Remove {count} in {cluster.directory} and delete {_describe_data(cluster)}?", yes)
     with cluster.lock(), interrupts.ignored():
         cluster.destroy()
     operator.console.print(f"{count} removed")
+
+
+def _describe_data(cluster: LaunchedCluster) -> str:
+    access = local_access(cluster, Access())
+    servers = [address for address in cluster.addresses if address not in cluster.sentinel_addresses]
+    with suppress(OperatorError), read_topology(servers, access, allow_standalone=True) as topology:
+        if not topology.unreachable:
+            return f"all data ({counted(sum(each.key_count for each in topology.primaries), 'key')})"
+    return "all data (an unknown number of keys)"
 
 
 def _select(cluster: LaunchedCluster, names: Sequence[str]) -> list[LaunchedNode]:

@@ -33,6 +33,7 @@ from ...diagnostics.slot_memory import find_memory_warnings, require_capacity, s
 from ...errors import ClusterUnready, OperatorError, PlanError
 from ...local.target import Target
 from ...resharding.fix import fix_slots
+from ...resharding.fix_plan import SlotRepair
 from ...resharding.reshard import Goal, Progress, Resharder, plan_goals
 from ..options import FiniteRange, Operator, allow_options, confirm, with_named_target
 from ..prompts import ask_for_reshard, require_without_terminal
@@ -376,7 +377,7 @@ def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -
 @click.option(
     "--with-unreachable-primaries",
     is_flag=True,
-    help="Reassign the slots of unreachable primaries. Their keys are lost.",
+    help="Reassign the slots of unreachable primaries. Needs --allow-data-loss.",
 )
 @allow_options(Risk.DATA)
 @with_named_target
@@ -396,7 +397,7 @@ def fix(
         if (stalled := find_stalled_slots(topology)) and not with_unreachable_primaries:
             raise OperatorError(
                 f"slots {format_slots(sorted(stalled))} are migrating to an unreachable node. Start it, or give up the "
-                "keys that it has with --with-unreachable-primaries"
+                "keys that it has with --with-unreachable-primaries --allow-data-loss"
             )
         with operator.console.status("checking all slots"):
             repairs = plan_repairs(topology, with_unreachable_primaries)
@@ -409,19 +410,33 @@ def fix(
             by_problem.setdefault(repair.problem, []).append(repair.slot)
         for problem, slots in by_problem.items():
             operator.console.print(f"  {len(slots):>6} slots, each {problem}: {format_slots(slots)}")
-        given_up = [repair.slot for repair in repairs if repair.assign or repair.slot in stalled]
-        if Risk.DATA not in allowed and (replica := find_stranded_replica(topology, given_up)):
-            stranded = f"the replica {replica.address} still has keys of these slots"
-            require_allowed([Loss(Risk.DATA, stranded, "Promote it with `failover --force`")], allowed)
-        if topology.is_sync and not all(repair.only_closes for repair in repairs):
-            reason = "these repairs assign slots without a vote or move keys with MIGRATE"
-            require_allowed([unsafe_in_sync_mode(reason)], allowed)
+        if Risk.DATA not in allowed:
+            require_allowed(_list_repair_losses(topology, repairs), allowed)
         confirm(f"Repair {len(repairs)} slots?", yes)
+        if not yes:  # A primary or its replica may have returned while the question was open.
+            with target.read() as now:
+                if now.members.keys() != topology.members.keys() or repairs != plan_repairs(
+                    now, with_unreachable_primaries
+                ):
+                    raise OperatorError("the cluster has changed meanwhile. Nothing was repaired. Run `fix` again.")
         overridden = topology.primaries if Risk.DATA in allowed else ()
         with allowing_data_loss(overridden), _bar(operator, len(repairs), "fixing") as (bar, task):
             outcome = fix_slots(topology, repairs, replace, lambda _: bar.advance(task))
     operator.console.print(f"{outcome.slots_fixed} slots repaired, {outcome.keys_moved} keys moved")
     _require_serving(target, FIX_RECOVERY_S)
+
+
+def _list_repair_losses(topology: Topology, repairs: Sequence[SlotRepair]) -> Iterator[Loss]:
+    stalled = find_stalled_slots(topology)
+    given_up = [repair.slot for repair in repairs if repair.assign or repair.slot in stalled]
+    if replica := find_stranded_replica(topology, given_up):
+        stranded = f"the replica {replica.address} still has keys of these slots"
+        yield Loss(Risk.DATA, stranded, "Promote it with `failover --force`")
+    if lost := [slot for slot in given_up if slot in stalled or topology.owners.get(slot) in topology.unreachable]:
+        problem = f"the keys that unreachable nodes have in slots {format_slots(lost)} would be lost"
+        yield Loss(Risk.DATA, problem, "Start those nodes")
+    if topology.is_sync and not all(repair.only_closes for repair in repairs):
+        yield unsafe_in_sync_mode("these repairs assign slots without a vote or move keys with MIGRATE")
 
 
 def _require_serving(target: Target, timeout_s: float) -> None:

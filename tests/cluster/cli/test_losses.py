@@ -1,0 +1,32 @@
+"""Commands that give up keys say so first."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
+
+from .test_cli import create, fail, run, succeed
+
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
+
+
+def test_fix_gives_up_a_primary_only_with_the_flag_and_while_it_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    create("--nodes", 3, "--replicas", 0)
+    port, fix = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, ("fix", "--with-unreachable-primaries")
+    succeed("call", "set", "b", "kept")
+    succeed("stop", port)
+    assert "--allow-data-loss" in fail(*fix, "--yes")
+    monkeypatch.setattr("click.confirm", lambda question: succeed("start"))
+    assert "has changed meanwhile" in fail(*fix, "--allow-data-loss")
+    assert "kept" in succeed("call", "get", "b")
+    succeed("stop", port)
+    succeed(*fix, "--yes", "--allow-data-loss")
+
+
+@pytest.mark.parametrize("options", [("--nodes", 2), ("--standalone",)])
+def test_destroy_shows_the_number_of_keys(options: tuple[object, ...]) -> None:
+    create(*options, "--password", "secret")
+    succeed("call", "set", "key", 1)
+    assert "(1 key)" in run("destroy", answer="n\n").output
+    succeed("stop")
+    assert "unknown number" in run("destroy", answer="n\n").output
