@@ -77,22 +77,36 @@ def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
     core.membership.forget(node)
 
 
-def require_no_served_slots(core: ClusterCore, node_id: str, now_ms: float) -> None:
-    """Check that a member is not a working owner of slots. Unlike in Redis, one FORGET removes it everywhere.
+def require_unneeded(core: ClusterCore, node_id: str, now_ms: float) -> None:
+    """Check that the cluster can spare a working member. Unlike in Redis, one FORGET removes it everywhere.
 
     Raises:
-        AnswerPending: Because the member may have just stopped, or given its last slots away.
+        AnswerPending: Because the member may have just stopped, given its last slots away or been removed.
     """
     core.advance(now_ms)
     node = core.nodes.get(node_id)
     if node is None or node in (core.myself, core.my_primary()) or core.config.allow_data_loss:
         return
-    # In sync mode, `forget` rejects every owner.
-    if node.owned and not (node.failed or node.suspected or core.durability.is_sync):
+    if not (node.failed or node.suspected) and (reason := _describe_need(core, node)):
         raise AnswerPending(
-            f"Node {node.id} is serving slots, and FORGET would remove it from the whole cluster. "
-            "Move its slots first, or use CONFIG SET cluster-allow-data-loss yes"
+            f"FORGET would remove node {node.id} from the whole cluster, but {reason}, "
+            "or use CONFIG SET cluster-allow-data-loss yes"
         )
+
+
+def _describe_need(core: ClusterCore, node: ClusterNode) -> str:
+    if node.owned:  # In sync mode, `forget` rejects every owner.
+        return "" if core.durability.is_sync else "it is serving slots. Move its slots first"
+    # 1. One of four voters is down. 2. Two tools each find that one node can go. 3. One of two voters is left.
+    voters = core.view.voters()
+    working = [each for each in voters if not (each.failed or each.suspected)]
+    if node in working and 2 * len(working) == len(voters) + 1:
+        return "the majority needs its vote. Start or remove the failed nodes first"
+    # An operator who wants to detach an empty node may make it forget all of its peers.
+    primary = core.nodes.get(node.primary_id)
+    if primary is not None and primary.owned and core.myself.is_primary and not core.myself.owned:
+        return "it has a copy of a shard, and this node is empty. Send FORGET to a node with slots"
+    return ""
 
 
 def require_no_imported_keys(core: ClusterCore, node_id: str, now_ms: float) -> None:

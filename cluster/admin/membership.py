@@ -191,8 +191,10 @@ def forget_node(
         orphan.connection.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
     recipients = [other for other in others if node_id in other.views]
     if all(other.is_pyredis for other in recipients):  # Redis before 7.2 does not gossip a removal.
-        recipients = sorted(recipients, key=lambda other: not other.state_ok)[:1]
-    with allowing_data_loss(recipients if Risk.DATA in allowed else ()):
+        recipients = sorted(recipients, key=_rank_recipient)[:1]
+    gives_up_majority = any(_list_majority_losses(topology, view))
+    overridden = recipients if Risk.DATA in allowed or gives_up_majority else ()
+    with allowing_data_loss(overridden, in_any_mode=gives_up_majority):
         for other in recipients:
             other.connection.call("CLUSTER", "FORGET", node_id)
     if member := topology.members.get(node_id):
@@ -204,6 +206,11 @@ def forget_node(
 
     wait_until_members([other.connection for other in others], describe_still_known, FORGET_TIMEOUT_S)
     return view.address
+
+
+def _rank_recipient(member: Member) -> tuple[bool, bool, bool, str]:
+    """Make concurrent tools choose the same node, which then checks each removal against those before it."""
+    return not member.state_ok, not member.myself.ranges, member.is_primary, member.node_id
 
 
 def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: bool) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
@@ -64,6 +65,7 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
 def test_del_node_keeps_the_majority(world: World) -> None:
     primary, running, stopped = world.nodes
     stopped.machine.cut_power()
+    wait_for(world, lambda: primary.core.view.failed)
     with read_topology([primary.address], world.access) as topology:
         with pytest.raises(LossRefused, match=r"1 of 2 voters.*--allow-majority-loss"):
             forget_node(topology, running.core.myself.id, allowed={Risk.DATA})
@@ -71,8 +73,32 @@ def test_del_node_keeps_the_majority(world: World) -> None:
         forget_node(topology, running.core.myself.id, allowed={Risk.MAJORITY})
 
 
+@simulated(topology="cluster", shards=1, replicas=3)
+def test_two_removals_at_once_keep_the_majority(world: World) -> None:
+    primary, *running, stopped = world.nodes
+    stopped.machine.cut_power()
+    wait_for(world, lambda: primary.core.view.failed)
+    call, checked = AdminConnection.call, []
+
+    def call_together(connection: AdminConnection, *args: object, **options: object) -> object:
+        if args[:2] == ("CLUSTER", "FORGET"):
+            checked.append(args)
+            wait_for(world, lambda: len(checked) == 2)
+        return call(connection, *args, **options)
+
+    def remove(node: Node) -> None:
+        with read_topology([node.address], world.access) as topology, suppress(NodeRefused):
+            forget_node(topology, node.core.myself.id)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AdminConnection, "call", call_together)
+        for thread in [world.operator.spawn("del-node", partial(remove, node)) for node in running]:
+            thread.join()
+    assert primary.core.health.ok and len(primary.core.nodes) == 3
+
+
 @in_two_shards
-def test_empty_node_that_forgets_all_peers_leaves_the_slots_served(world: World) -> None:
+def test_empty_node_that_forgets_all_peers_removes_no_copy(world: World) -> None:
     primaries, empty = world.list_primaries(), start_empty_node(world)
     primaries[0].call("CLUSTER", "MEET", *empty.client_endpoint)
     wait_for(world, lambda: empty.core.health.ok and len(empty.core.nodes) == 5)
@@ -80,7 +106,7 @@ def test_empty_node_that_forgets_all_peers_leaves_the_slots_served(world: World)
         with suppress(NodeRefused):
             empty.call("CLUSTER", "FORGET", node.core.myself.id)
     world.scheduler.sleep(2)
-    assert all(node.core.health.ok for node in primaries)
+    assert all(node.core.health.ok and len(node.core.nodes) == 5 for node in primaries)
 
 
 @pytest.mark.parametrize("is_invited", [False, True])

@@ -105,7 +105,7 @@ def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
     def attempt() -> None:
         nonlocal is_checked
-        admin.require_no_served_slots(cluster.core, node_id, cluster.driver.now_ms())
+        admin.require_unneeded(cluster.core, node_id, cluster.driver.now_ms())
         if not is_checked:
             admin.require_no_imported_keys(cluster.core, node_id, cluster.driver.now_ms())
             is_checked = True
