@@ -13,6 +13,8 @@ from itertools import combinations
 from pathlib import Path
 from typing import IO, NamedTuple
 
+from pyredis_cluster.gossip.model import nodes_conf
+from pyredis_cluster.gossip.model.errors import CorruptedConfig, NewerConfig
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
@@ -111,6 +113,7 @@ class _Shard(NamedTuple):
     directory: Path
     cutoff: Cutoff
     shard_id: str
+    config_epoch: int
     slots: set[tuple[int, int]]
 
 
@@ -144,16 +147,19 @@ def replay_directories(
         _check_reach(shards, until_s)
     for first, second in combinations(shards, 2):
         _reject_overlap(first, second)
-    require_allowed(_find_missing_shards(shards), allowed)
+    require_allowed(_find_missing_shards(shards, until_s), allowed)
     return snapshots
 
 
-def _find_missing_shards(shards: Sequence[_Shard]) -> Iterator[Loss]:
+def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Iterator[Loss]:
     """Compare the shards with their nodes.conf files, because an AOF does not record which other shards exist."""
     owners: dict[int, str] = {}
     covered: set[int] = set()
+    named_ids: set[str] = set()
+    former_ids: set[str] = set()
     for shard in shards:
-        views = _read_saved_nodes(shard.directory)
+        views, removed_ids = _read_saved_nodes(shard.directory)
+        named_ids.update(view.node_id for view in views if "myself" in view.flags)
         if shard.shard_id and not views:
             problem = f"{shard.directory} is from a cluster, but has no nodes.conf to show whether a shard is missing"
             yield Loss(Risk.DATA, problem, "Copy the node's whole directory")
@@ -162,21 +168,28 @@ def _find_missing_shards(shards: Sequence[_Shard]) -> Iterator[Loss]:
             owners |= dict.fromkeys(view.slots, str(view.address or view.node_id))
             if view.node_id == primary_id:
                 covered.update(view.slots)
+                if until_s is not None and view.config_epoch > shard.config_epoch:  # Taking slots raises that epoch.
+                    former_ids.update(removed_ids)
     if missing := owners.keys() - covered:
         names = ", ".join(sorted({owners[slot] for slot in missing}))
         problem = f"no directory has the {counted(len(missing), 'slot')} of {names}, so keys would be missing"
         yield Loss(Risk.DATA, problem, "Name one directory for each shard")
+    if names := ", ".join(sorted(node_id[:8] for node_id in former_ids - named_ids)):
+        problem = f"slots have changed owners since that time, so removed nodes ({names}) may have had some keys"
+        yield Loss(Risk.DATA, problem, "If a shard was removed since, add a copy of its directory from before that")
 
 
-def _read_saved_nodes(directory: Path) -> list[NodeView]:
-    """Return the members in the nodes.conf beside an AOF's own directory, if there is exactly one such file."""
+def _read_saved_nodes(directory: Path) -> tuple[list[NodeView], list[str]]:
+    """Return the members and the removed IDs in the nodes.conf beside an AOF's directory, if there is exactly one."""
     found = []
     node_directory = directory.resolve().parent if any(directory.glob("*.manifest")) else directory
     for path in node_directory.glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
-        with suppress(OSError, ValueError, OperatorError):
-            if views := parse_cluster_nodes(path.read_text().rpartition("\nvars ")[0]):
-                found.append(views)
-    return found[0] if len(found) == 1 else []
+        with suppress(OSError, ValueError, OperatorError, CorruptedConfig, NewerConfig):
+            text = path.read_text()
+            if views := parse_cluster_nodes(text.rpartition("\nvars ")[0]):
+                removals = nodes_conf.load(text).removals if " removals " in text else []
+                found.append((views, [each.node_id for each in removals]))
+    return found[0] if len(found) == 1 else ([], [])
 
 
 def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:
@@ -218,7 +231,7 @@ def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) 
         keyspace, functions = node.keyspace, node.scripting.functions.codes
         output.writelines(write_snapshot(keyspace, aux=metadata.to_aux(keyspace), functions=functions))
         slots = {(each.index, key_slot(key)) for each in filter(len, keyspace.databases) for key in each.keys()}  # noqa: SIM118
-        return _Shard(directory, cutoff, node.journal.epoch.shard_id, slots)
+        return _Shard(directory, cutoff, node.journal.epoch.shard_id, node.journal.epoch.numbers[0], slots)
 
 
 @contextmanager

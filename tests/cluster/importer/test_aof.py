@@ -192,3 +192,19 @@ def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: 
     with pytest.raises(OperatorError, match="10 slots of h:1"):
         replay(100, primary)
     assert replay(100, primary, replica).keys() == {b"b", b"c"}
+
+
+def test_shard_that_was_removed_since_is_missed(cluster: LocalCluster, target: LocalCluster) -> None:
+    with ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
+        fill(client, 20)
+    staying, removed = (node.call("CONFIG", "GET", "dir")[1].decode() for node in cluster.nodes)
+    wanted, before_s, port = contents(*ports_of(cluster)), pass_second(), cluster.nodes[1].port
+    saved = shutil.copytree(removed, f"{removed}-saved")
+    command("rebalance", cluster, "--weight", f"{port}=0", "--yes")
+    command("del-node", cluster, port)
+    assert "removed nodes" in command("import", target, staying, "--until", before_s, exit_code=1)
+    command("import", target, staying, saved, "--until", before_s)
+    assert contents(*ports_of(target)) == wanted
+    after_s = pass_second()
+    cluster.nodes[0].call("FLUSHALL")
+    command("import", target, staying, "--until", after_s, "--replace")
