@@ -97,10 +97,11 @@ def require_unneeded(core: ClusterCore, node_id: str, now_ms: float) -> None:
 def _describe_need(core: ClusterCore, node: ClusterNode) -> str:
     if node.owned:  # In sync mode, `forget` rejects every owner.
         return "" if core.durability.is_sync else "it is serving slots. Move its slots first"
-    # 1. One of four voters is down. 2. Two tools each find that one node can go. 3. One of two voters is left.
-    voters = core.view.voters()
+    # The catalog catches up with removals only through a majority of the members from before them.
+    voters, majority = core.view.voters(), core.view.majority()
     working = [each for each in voters if not (each.failed or each.suspected)]
-    if node in working and 2 * len(working) == len(voters) + 1:
+    has_spare_vote = len(working) > majority and core.catalog.has_caught_up
+    if node in working and majority <= len(working) < len(voters) and not has_spare_vote:
         return "the majority needs its vote. Start or remove the failed nodes first"
     # An operator who wants to detach an empty node may make it forget all of its peers.
     primary = core.nodes.get(node.primary_id)

@@ -192,7 +192,7 @@ def forget_node(
     recipients = [other for other in others if node_id in other.views]
     if all(other.is_pyredis for other in recipients):  # Redis before 7.2 does not gossip a removal.
         recipients = sorted(recipients, key=_rank_recipient)[:1]
-    gives_up_majority = any(_list_majority_losses(topology, view))
+    gives_up_majority = Risk.MAJORITY in allowed and all(other.is_pyredis for other in recipients)
     overridden = recipients if Risk.DATA in allowed or gives_up_majority else ()
     with allowing_data_loss(overridden, in_any_mode=gives_up_majority):
         for other in recipients:
@@ -246,10 +246,10 @@ def _require_removable(topology: Topology, node_id: str, allowed: Collection[Ris
 def _list_majority_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
     voters = {node_id for node_id, view in topology.views.items() if "learner" not in view.flags}
     running = {node_id for node_id, member in topology.members.items() if node_id in voters and member.is_pyredis}
-    if leaving.node_id in running and voters != running and 2 * len(running) == len(voters) + 1:
+    if leaving.node_id in running and voters != running and len(running) == len(voters) // 2 + 1:
         yield Loss(
             Risk.MAJORITY,
-            f"without {leaving.address}, only {len(running) - 1} of {len(voters) - 1} voters would respond",
+            f"without {leaving.address}, only {len(running) - 1} of the {len(voters)} current voters would respond",
             f"Start or remove {', '.join(sorted(map(topology.name_of, voters - running)))} first",
         )
 

@@ -34,7 +34,8 @@ def start_empty_node(world: World) -> Node:
 def test_del_node_spares_a_replica_that_has_just_been_promoted(
     world: World, noticed_by: str, keys: int, is_sync: bool
 ) -> None:
-    (primary, replica), (other, _) = world.list_shards()
+    # FORGET goes to the primary with the lowest ID.
+    (other, _), (primary, replica) = sorted(world.list_shards(), key=lambda shard: shard[0].core.myself.id)
     call = AdminConnection.call
 
     def promote() -> None:
@@ -67,15 +68,15 @@ def test_del_node_keeps_the_majority(world: World) -> None:
     stopped.machine.cut_power()
     wait_for(world, lambda: primary.core.view.failed)
     with read_topology([primary.address], world.access) as topology:
-        with pytest.raises(LossRefused, match=r"1 of 2 voters.*--allow-majority-loss"):
+        with pytest.raises(LossRefused, match=r"1 of the 3 current voters.*--allow-majority-loss"):
             forget_node(topology, running.core.myself.id, allowed={Risk.DATA})
         assert len(primary.core.nodes) == 3
         forget_node(topology, running.core.myself.id, allowed={Risk.MAJORITY})
 
 
-@simulated(topology="cluster", shards=1, replicas=3)
+@simulated(topology="cluster", shards=1, replicas=4)
 def test_two_removals_at_once_keep_the_majority(world: World) -> None:
-    primary, *running, stopped = world.nodes
+    primary, _, *running, stopped = world.nodes
     stopped.machine.cut_power()
     wait_for(world, lambda: primary.core.view.failed)
     call, checked = AdminConnection.call, []
@@ -94,7 +95,10 @@ def test_two_removals_at_once_keep_the_majority(world: World) -> None:
         patch.setattr(AdminConnection, "call", call_together)
         for thread in [world.operator.spawn("del-node", partial(remove, node)) for node in running]:
             thread.join()
-    assert primary.core.health.ok and len(primary.core.nodes) == 3
+    assert primary.core.health.ok and len(primary.core.nodes) == 4
+    primary.call("CATALOG", "SET", "hz", 20)
+    with read_topology([primary.address], world.access) as topology, pytest.raises(LossRefused):
+        forget_node(topology, world.nodes[1].core.myself.id)
 
 
 @in_two_shards
