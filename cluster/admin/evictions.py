@@ -14,7 +14,7 @@ from .connections import AdminConnection
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .settings import read_settings
-from .topology import Member, parse_info
+from .topology import Member, Topology, parse_info
 from .waiting import wait_for
 
 INDEXING_TIMEOUT_S = 600.0
@@ -22,28 +22,37 @@ _PERSISTENCE = ("appendonly", "save")
 
 
 def list_setting_losses(
-    members: Iterable[Member], settings: Mapping[str, str | None], incoming_bytes: Mapping[str, int] = {}
+    topology: Topology, settings: Mapping[str, str | None], incoming_bytes: Mapping[str, int] = {}
 ) -> Iterator[Loss]:
     """Yield a loss for each node whose keys would no longer fit, or would no longer be saved.
 
     None stands for a setting that is to be unset. `incoming_bytes` has the keys that are loaded first, by node ID.
     """
-    for member in (each for each in members if not each.myself.is_witness):
+    unmeasured = ", ".join(
+        topology.name_of(primary_id)
+        for primary_id in topology.key_holders
+        if all(each.info.get("loading") == "1" for each in topology.shard_of(primary_id))
+    )
+    for member in (each for each in topology.members.values() if not each.myself.is_witness):
         incoming = incoming_bytes.get(member.node_id, 0)
         with suppress(CommandError):  # The node rejects the whole change.
-            yield from _list_memory_losses(member, settings, incoming)
-            if (member.key_count or incoming) and settings.keys() & _PERSISTENCE:
+            yield from _list_memory_losses(member, settings, incoming_bytes=incoming, unmeasured=unmeasured)
+            if (member.key_count or incoming or unmeasured) and settings.keys() & _PERSISTENCE:
                 yield from _list_persistence_losses(member, settings)
 
 
-def _list_memory_losses(member: Member, settings: Mapping[str, str | None], incoming_bytes: int) -> Iterator[Loss]:
+def _list_memory_losses(
+    member: Member, settings: Mapping[str, str | None], *, incoming_bytes: int, unmeasured: str
+) -> Iterator[Loss]:
     old_bytes, old_policy = int(member.info["maxmemory"]), member.info["maxmemory_policy"]
     new = _predict_settings(member, {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy}, settings)
     limit_bytes, policy, used_bytes = int(new["maxmemory"]), new["maxmemory-policy"], int(member.info["used_memory"])
     # Incoming keys may replace the existing keys.
     used_bytes = max(used_bytes, incoming_bytes) if member.key_count else used_bytes + incoming_bytes
     starts_evicting = _rank_policy(policy) > _rank_policy(old_policy)
-    if 0 < limit_bytes < used_bytes and (starts_evicting or not 0 < old_bytes <= limit_bytes):
+    if not limit_bytes or (0 < old_bytes <= limit_bytes and not starts_evicting):
+        return
+    if limit_bytes < used_bytes:
         keys = "restored keys" if incoming_bytes else f"up to {counted(member.key_count, 'key')}"
         effect = "reject writes" if policy == "noeviction" else f"evict {keys}"
         yield Loss(
@@ -52,6 +61,9 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], inco
             f"(now {old_bytes:,}) and {policy} it would {effect}",
             "Omit --settings" if incoming_bytes else "Give a higher limit with its unit, as in 2gb",
         )
+    elif unmeasured:
+        problem = f"the shard of {unmeasured} is down or loading, and may not fit into {limit_bytes:,} bytes"
+        yield Loss(Risk.EVICTION, problem, "Wait until it is back")
 
 
 def _list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:

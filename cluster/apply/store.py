@@ -79,7 +79,7 @@ def plan_store(spec: ClusterSpec, cluster: Observation) -> StoreSpec | None:
         return None
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
     lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
-    losses = *list_setting_losses(members, writes), *_list_member_losses(spec, state)
+    losses = *list_setting_losses(cluster.topology, writes), *_list_member_losses(spec, state)
     return StoreSpec((*lines, "store the desired state"), request, changes, losses, is_partial)
 
 

@@ -159,7 +159,8 @@ def load_snapshots(
         needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
         check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
         if settings:
-            require_allowed(list_setting_losses(layout.primaries, settings, needed), allowed)
+            primaries = Topology({each.node_id: each for each in layout.primaries})
+            require_allowed(list_setting_losses(primaries, settings, needed), allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
         require_no_evictions(layout.primaries)

@@ -92,7 +92,7 @@ def unset_command(operator: Operator, target: Target, names: tuple[str, ...], al
     names = tuple(map(canonical_name, names))
     with target.read() as topology:
         _show_unreachable(topology)
-        require_allowed(list_setting_losses(topology.members.values(), dict.fromkeys(names)), allowed)
+        require_allowed(list_setting_losses(topology, dict.fromkeys(names)), allowed)
         version = change_catalog(topology.members.values(), "UNSET", names)
         _report_change(operator, topology, version, names, "unset")
 
@@ -103,7 +103,7 @@ def change_values(
     """Give a cluster or a standalone server settings and users, as CATALOG SET takes them, and print the outcome."""
     with target.lock(), target.read(allow_standalone=True) as topology:
         _show_unreachable(topology)
-        require_allowed(list_setting_losses(topology.members.values(), values), allowed)
+        require_allowed(list_setting_losses(topology, values), allowed)
         first, version = next(iter(topology.members.values())), 0
         with interrupts.deferred():
             if first.is_standalone:

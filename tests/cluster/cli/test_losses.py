@@ -30,3 +30,10 @@ def test_destroy_shows_the_number_of_keys(options: tuple[object, ...]) -> None:
     assert "(1 key)" in run("destroy", answer="n\n").output
     succeed("stop")
     assert "unknown number" in run("destroy", answer="n\n").output
+
+
+def test_limit_is_not_lowered_while_a_shard_cannot_be_measured() -> None:
+    create("--nodes", 3, "--replicas", 0, "--set", "maxmemory=1gb")
+    succeed("stop", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port)
+    assert "--allow-eviction" in fail("config", "set", "maxmemory", "500mb")
+    succeed("config", "set", "maxmemory", "2gb")
