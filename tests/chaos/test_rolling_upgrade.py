@@ -24,6 +24,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.local.processes import log_tail
 from pyredis_cluster.local.rolling_restart import rolling_restart
 
+from tests.cluster.cli.test_cli import succeed
 from tests.support.clusters import RunningNodes
 from tests.support.next_release import NEXT_VERSION, PARTS, ROOT, write_next_release
 from tests.support.processes import free_port, wait_until
@@ -243,6 +244,35 @@ def test_upgrade_keeps_the_data_and_the_catalog_although_a_node_has_missed_chang
                 assert nodes.call(port, "CONFIG", "GET", "cluster-unsharded-databases")[1] == b"2-3"
                 assert nodes.call(port, "DEBUG", "DIGEST") == digest
             cluster.stop(cluster.nodes)
+
+
+@pytest.mark.requires("earlier-build")
+def test_apply_takes_over_a_cluster_that_an_earlier_apply_has_managed(
+    earlier_build: NodeCommand, tmp_path: Path
+) -> None:
+    with started(tmp_path / "cluster", earlier_build, 1, 2) as cluster:
+        nodes, file = RunningNodes(cluster), tmp_path / "cluster.toml"
+        layout = f'shards = 1\nreplicas = 2\ndurability = "sync"\nnodes = {[*map(str, cluster.addresses)]}\n'
+        entries = '[settings]\nhz = 20\n[users.app]\npassword = "pw"\nrules = "~* +@all"\n'
+        file.write_text(layout + entries)
+        subprocess.run([*earlier_build.argv[:-1], "pyredis_cluster", "apply", file, "--yes"], check=True)
+        nodes.call(nodes.port, "SET", "key", "kept")
+        cluster.stop(cluster.nodes)
+        cluster.command = NodeCommand()
+        cluster.start(cluster.nodes, Access())
+        cluster.wait_until_ready(Access())
+
+        file.write_text(f'name = "shop"\n{layout}{entries}')
+        plan = succeed("apply", file, "--yes")
+        assert "user app" not in plan and "hz:" not in plan
+        assert "nothing was changed" in succeed("apply", file)
+        assert nodes.call(nodes.port, "AUTH", "app", "pw") == b"OK"
+        file.write_text(f'name = "shop"\n{layout}')
+        succeed("apply", file, "--yes")
+        succeed("check", "--cluster", nodes.port)
+        assert succeed("call", "--cluster", nodes.port, "acl", "users") == "default\n"
+        assert succeed("config", "get", "hz", "--cluster", nodes.port) == "hz 10\n"
+        assert "kept" in succeed("call", "--cluster", nodes.port, "get", "key")
 
 
 def test_rolling_restart_rejects_a_primary_without_a_replica(tmp_path: Path) -> None:
