@@ -46,9 +46,8 @@ def _list_memory_losses(
 ) -> Iterator[Loss]:
     old_bytes, old_policy = int(member.info["maxmemory"]), member.info["maxmemory_policy"]
     new = _predict_settings(member, {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy}, settings)
-    limit_bytes, policy, used_bytes = int(new["maxmemory"]), new["maxmemory-policy"], int(member.info["used_memory"])
-    # Incoming keys may replace the existing keys.
-    used_bytes = max(used_bytes, incoming_bytes) if member.key_count else used_bytes + incoming_bytes
+    limit_bytes, policy = int(new["maxmemory"]), new["maxmemory-policy"]
+    used_bytes = int(member.info["used_memory"]) + incoming_bytes
     starts_evicting = _rank_policy(policy) > _rank_policy(old_policy)
     if not limit_bytes or (0 < old_bytes <= limit_bytes and not starts_evicting):
         return

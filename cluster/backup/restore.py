@@ -149,7 +149,7 @@ def load_snapshots(
         OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, linked keys
             would be in different slots, or a primary rejects a database or value format or lacks the memory. Later, if
             a node fails, runs out of memory or evicts keys; the keys written until then stay.
-        LossRefused: Before any write, if the keys would be lost under `settings`, which the caller applies afterwards.
+        LossRefused: Before any write, if keys could be evicted, or lost under `settings`, which the caller applies.
     """
     with target.read() as layout:
         reject_unfinished_import(layout.primaries)
@@ -158,9 +158,9 @@ def load_snapshots(
         check_replicas(layout)
         needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
         check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
+        require_allowed(_list_displaced_keys(layout, needed), allowed)
         if settings:
-            primaries = Topology({each.node_id: each for each in layout.primaries})
-            require_allowed(list_setting_losses(primaries, settings, needed), allowed)
+            require_allowed(list_setting_losses(layout.topology, settings, needed), allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
         require_no_evictions(layout.primaries)
@@ -212,6 +212,15 @@ def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -
                 f"{primary.address} needs about {needed[primary.node_id]:,} bytes for its keys, but its {use.limit} "
                 f"leaves {max(0, free_bytes):,}. Nothing was written. Raise the limit or add shards."
             )
+
+
+def _list_displaced_keys(layout: Layout, needed: Counter[str]) -> Iterator[Loss]:
+    """Assume that no existing key is replaced, because only asking for each key would show that."""
+    for node in (each for each in layout.primaries if each.key_count and needed[each.node_id]):
+        total_bytes = int(node.info["used_memory"]) + needed[node.node_id]
+        if 0 < int(node.info.get("maxmemory", 0)) < total_bytes and node.info["maxmemory_policy"] != "noeviction":
+            problem = f"{node.address} could evict keys: with its existing keys, it may need {total_bytes:,} bytes"
+            yield Loss(Risk.EVICTION, problem, "Raise its maxmemory")
 
 
 class KeySurvey:

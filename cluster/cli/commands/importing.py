@@ -125,7 +125,7 @@ def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snap
 )
 @click.option("--replace", is_flag=True, help="Let an RDB file or AOF overwrite existing keys. Other keys are kept.")
 @click.option("--abandon", "abandons", is_flag=True, help="End an unfinished import, and keep the keys that it wrote.")
-@allow_options(Risk.DATA)
+@allow_options(Risk.DATA, Risk.EVICTION)
 @_source_options
 @with_target
 def import_command(
@@ -170,10 +170,10 @@ def import_command(
 
         with ExitStack() as stack:
             snapshots = replay_directories(directories, until_s, modules, databases, stack, click.echo, allowed=allowed)
-            _load(operator, snapshots, cluster, replace=replace)
+            _load(operator, snapshots, cluster, replace=replace, allowed=allowed)
     elif isinstance(source, Path):
         with ExitStack() as stack:
-            _load(operator, [_open_snapshot(source, databases, stack)], cluster, replace=replace)
+            _load(operator, [_open_snapshot(source, databases, stack)], cluster, replace=replace, allowed=allowed)
     else:
         with cluster.read() as layout:
             primaries = layout.primaries
@@ -193,15 +193,17 @@ def import_command(
                 markup=False,
             )
             with ExitStack() as stack:
-                _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False)
+                _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False, allowed=allowed)
             IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
         require_no_evictions(primaries)
 
 
-def _load(operator: Operator, snapshots: Sequence[Snapshot], cluster: Servers, *, replace: bool) -> None:
+def _load(
+    operator: Operator, snapshots: Sequence[Snapshot], cluster: Servers, *, replace: bool, allowed: frozenset[Risk]
+) -> None:
     size_bytes = sum(snapshot.file.seek(0, os.SEEK_END) for snapshot in snapshots)
     with loading_bar(operator, size_bytes, "imported") as on_progress:
-        warnings = load_snapshots(snapshots, cluster, replace=replace, on_progress=on_progress)
+        warnings = load_snapshots(snapshots, cluster, replace=replace, on_progress=on_progress, allowed=allowed)
     for warning in warnings:
         operator.console.print(warning, style="yellow", markup=False)
 

@@ -37,3 +37,14 @@ def test_limit_is_not_lowered_while_a_shard_cannot_be_measured() -> None:
     succeed("stop", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port)
     assert "--allow-eviction" in fail("config", "set", "maxmemory", "500mb")
     succeed("config", "set", "maxmemory", "2gb")
+
+
+def test_replace_does_not_evict_the_other_keys() -> None:
+    create("--nodes", 1, "--set", "maxmemory=30mb", "--set", "maxmemory-policy=allkeys-lru")
+    succeed("call", "setrange", "old", 16_000_000, "x")
+    succeed("backup", "saved")
+    succeed("call", "del", "old")
+    succeed("call", "setrange", "live", 16_000_000, "x")
+    for words in (("restore", "saved"), ("import", "saved/shard-0.rdb")):
+        assert "--allow-eviction" in fail(*words, "--replace")
+    assert succeed("call", "keys", "*") == "live\n"
