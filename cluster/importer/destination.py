@@ -190,16 +190,24 @@ class Destination:
         for lane in self.lanes:
             if offset is not None and lane.has_applied(offset):
                 continue
-            with AdminConnection(lane.connection.address, lane.connection.access) as connection:
-                for database in each_database(connection):
-                    for keys in scan_keys(connection) if only_database in (None, database) else ():
-                        self._delete(lane, database, keys)
+            for database, keys in self._scan(lane, only_database):
+                for key in keys:
+                    if (database, key) != (lane.database, lane.key):
+                        lane.add(database, encode_command([b"UNLINK", key]))
+                if lane.batch:
+                    lane.begin_commit(None)
+                    lane.finish_commit()
 
-    def _delete(self, lane: Lane, database: int, keys: list[bytes]) -> None:
-        for key in keys:
-            is_checkpoint = database == lane.database and key == lane.key
-            if self._by_slot[slot_in(database, key, self.unsharded)] is lane and not is_checkpoint:
-                lane.add(database, encode_command([b"UNLINK", key]))
-        if lane.batch:
-            lane.begin_commit(None)
-            lane.finish_commit()
+    def count_keys(self) -> int:
+        """Return how many keys of the shard the target has, apart from checkpoints. O(n)."""
+        batches = (keys for lane in self.lanes for _, keys in self._scan(lane, None))
+        return sum(not key.startswith(CHECKPOINT_PREFIX) for keys in batches for key in keys)
+
+    def _scan(self, lane: Lane, only_database: int | None) -> Iterator[tuple[int, list[bytes]]]:
+        with AdminConnection(lane.connection.address, lane.connection.access) as connection:
+            for database in each_database(connection):
+                for keys in scan_keys(connection) if only_database in (None, database) else ():
+                    yield (
+                        database,
+                        [key for key in keys if self._by_slot[slot_in(database, key, self.unsharded)] is lane],
+                    )

@@ -6,7 +6,7 @@ import math
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import TypeVar
@@ -15,6 +15,7 @@ from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
 from ..admin.connections import in_parallel
+from ..admin.losses import Risk
 from ..backup.layout import Layout, Servers, reject_unfinished_import
 from ..backup.records import DatabaseMap
 from ..backup.restore import check_memory, check_replicas
@@ -87,9 +88,12 @@ class LiveImport:
         pause_s: int | None,
         report: Callable[[str], None],
         on_status: Callable[[Sequence[ShardStatus]], None],
+        allowed: Collection[Risk] = (),
     ) -> None:
         self.is_unfinished = False
-        self._job = Job(source, target, databases, discover(), follows, report, threading.Event(), threading.Event())
+        self._job = Job(
+            source, target, databases, discover(), follows, report, threading.Event(), threading.Event(), allowed
+        )
         self._indexes = IndexCopier(source, target, databases, report)
         self._pause_s = pause_s
         self._on_status = on_status
@@ -164,6 +168,8 @@ class LiveImport:
             raise OperatorError(
                 "only a pyredis cluster of this version can import a server. Import an RDB file instead."
             )
+        if source.shards[0].info.get("master_replid") in (primary.info["master_replid"] for primary in target.shards):
+            raise OperatorError("the source is the cluster itself. Check the addresses.")
         check_replicas(target)
         if markers := [marker for marker in map(read_marker, target.primaries) if marker is not None]:
             self.is_unfinished = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 import threading
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from enum import StrEnum
@@ -17,6 +17,7 @@ from pyredis_cluster.node.execution.command import CommandTable
 
 from .._util.terminal import counted
 from ..admin.connections import AdminConnection
+from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.topology import Member
 from ..backup.fetch_rdb import ReplicationConnection
@@ -67,6 +68,7 @@ class Job:
     report: Callable[[str], None]
     may_write: threading.Event
     changed: threading.Event
+    allowed: Collection[Risk]
 
 
 class ShardImport:
@@ -87,7 +89,7 @@ class ShardImport:
         self.needed_bytes: Counter[str] = Counter()
         self.error: Exception | None = None
         self._job = job
-        self._last_problem = ""
+        self._last_problem = self._copied_replid = ""
         self._failed_copies = 0
         self._connection: ReplicationConnection | None = None
         self._stopping = threading.Event()
@@ -167,6 +169,9 @@ class ShardImport:
             with job.target.read() as target:  # It may have failed over during the download.
                 destination = Destination(self.slots, target, stack)
             start = Position(replid, snapshot_offset, int(snapshot.aux.get(b"repl-stream-db", 0)))
+            if obstacle and replid != self._copied_replid:
+                self._require_most_keys(destination)
+            self._copied_replid = replid
             self._copy(snapshot, destination, start)
         elif start is not None and replid == primary.info["master_replid"]:
             self._report(f"resuming from {connection.address} at offset {start.offset}")
@@ -229,6 +234,12 @@ class ShardImport:
         self._enter(Phase.CHECKED)
         while not self._job.may_write.wait(RETRY_S):
             self._check_stopping()
+
+    def _require_most_keys(self, destination: Destination) -> None:
+        """Keep what may be the last copy, if the source has restarted empty or is the wrong server."""
+        if (imported := destination.count_keys()) > 2 * self.keys_total:
+            problem = f"{self.name}: a new copy would replace {counted(imported, 'key')} with {self.keys_total:,}"
+            require_allowed([Loss(Risk.DATA, problem, "Check the source's address and data")], self._job.allowed)
 
     def _copy(self, snapshot: Snapshot, destination: Destination, position: Position) -> None:
         self._enter(Phase.COPYING)

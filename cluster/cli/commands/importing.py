@@ -179,7 +179,9 @@ def import_command(
             primaries = layout.primaries
         servers = _servers_at(source, source_password)
         try:
-            _replicate(operator, target, servers, cluster, databases, follow or cutover, pause_s if cutover else None)
+            _replicate(
+                operator, target, servers, cluster, databases, follow or cutover, pause_s if cutover else None, allowed
+            )
         except PsyncForbidden as error:
             if follow or cutover:
                 raise OperatorError(
@@ -216,6 +218,7 @@ def _replicate(
     databases: DatabaseMap,
     follows: bool,
     pause_s: int | None,
+    allowed: frozenset[Risk],
 ) -> None:
     def report(text: str) -> None:
         operator.console.print(text, markup=False, soft_wrap=True)
@@ -223,7 +226,14 @@ def _replicate(
     started = time.monotonic()
     with _status_display(operator) as on_status:
         importer = LiveImport(
-            source, cluster, databases, follows=follows, pause_s=pause_s, report=report, on_status=on_status
+            source,
+            cluster,
+            databases,
+            follows=follows,
+            pause_s=pause_s,
+            report=report,
+            on_status=on_status,
+            allowed=allowed,
         )
         try:
             cutover = importer.run()

@@ -17,7 +17,7 @@ from pyredis_cluster.testing import LocalCluster
 from tests.cluster.cli.test_cli import run
 from tests.support.processes import Processes, ServerProcess, is_primary, wait_until
 
-from .support import command, contents, fill, is_importing, ports_of, start_redis_cluster, url, writing
+from .support import SOURCE_OPTIONS, command, contents, fill, is_importing, ports_of, start_redis_cluster, url, writing
 from .test_follow import StartImport, finish, follow
 
 pytestmark = pytest.mark.requires("redis-8")
@@ -276,3 +276,18 @@ def test_cutover_fails_if_the_source_accepts_a_write_while_the_import_ends(
 
     monkeypatch.setattr(live, "unmark", write_and_unmark)
     assert "may lack writes" in command("import", target, url(source), "--cutover", exit_code=1)
+
+
+def test_empty_source_replaces_the_imported_keys_only_with_the_flag(
+    processes: Processes, source: ServerProcess, target: LocalCluster, start_import: StartImport
+) -> None:
+    source.call("DEBUG", "POPULATE", 100)
+    assert "the cluster itself" in command("import", target, target.url, exit_code=1)
+    importer = start_import(url(source), target, "--follow")
+    importer.wait_until_following([source])
+    importer.kill()
+    empty = processes.redis_8(**SOURCE_OPTIONS)
+    assert "100 keys with 0" in command("import", target, url(empty), "--cutover", exit_code=1)
+    assert contents(source.port).keys() <= contents(*ports_of(target)).keys()
+    command("import", target, url(empty), "--allow-data-loss")
+    assert not contents(*ports_of(target))
