@@ -175,6 +175,8 @@ class Runner(_Worker):
                 raise PlanError("another `apply` has replaced the desired state, so this one stops")
             return None
         step = plan_store(spec, cluster)
+        if step and self._may_create and cluster.state.owners:  # A new cluster gets its slots after its entries.
+            raise PlanError(f"'{spec.name}' exists, and differs from the file. To change it, omit --create.")
         entries = {name: value for name, value in catalog.items() if name != REBALANCING}
         if step and self._reviewed_entries not in (None, entries):
             raise PlanError("the catalog has changed since the plan was made. Run `apply` again to see a new plan.")

@@ -39,7 +39,8 @@ def apply(operator: Operator, target: Target, file: IO[bytes], **login: str | No
     Each line has the form `user NAME RULE ...`. Users that are not in the file are deleted, except the default user.
     Use `-` to read from standard input.
     """
-    content = file.read()
+    if not (content := file.read()).strip():
+        raise click.ClickException("the file is empty. To delete all other users, list only the default user.")
     if re.search(rb"^user  (on|off) ", content, re.MULTILINE):  # As ACL LIST writes it.
         raise click.ClickException("the file has a user with an empty name: give it a name, or remove its line")
     text = b"\n".join(b" ".join(line.split()) for line in content.splitlines())

@@ -53,6 +53,8 @@ def test_only_create_forms_a_cluster_and_it_can_be_repeated(world: World) -> Non
     assert not any(node.core.myself.owned or node.call("CATALOG", "GET") for node in nodes)
     start_runner(world, file_of(nodes), may_create=True).converge()
     assert not start_runner(world, file_of(nodes), may_create=True).preview(0).steps
+    with pytest.raises(PlanError, match="omit --create"):
+        start_runner(world, file_of(nodes, users="user revoked on"), may_create=True).converge()
 
 
 @in_cluster

@@ -139,7 +139,8 @@ def test_backup_has_the_catalog_and_restore_applies_it_on_request() -> None:
     assert Path("saved/catalog.json").stat().st_mode & 0o777 == 0o600
     assert "lacks users and settings" in succeed("backup", "keys", "--user", "app", "--password", "pw")
     assert "has no users" in fail("restore", "keys", "--users")
-    apply_users("")
+    assert "is empty" in run("acl", "apply", "-", answer="").output
+    apply_users("user default on >old ~* &* +@all")
     succeed("config", "set", "hz", 30, "requirepass", "new")
     for options, hz, has_user in (([], 30, False), (["--settings"], 20, False), (["--users"], 20, True)):
         succeed("restore", "saved", *options)
