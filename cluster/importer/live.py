@@ -168,7 +168,7 @@ class LiveImport:
             raise OperatorError(
                 "only a pyredis cluster of this version can import a server. Import an RDB file instead."
             )
-        if source.shards[0].info.get("master_replid") in (primary.info["master_replid"] for primary in target.shards):
+        if source.shards[0].info.get("master_replid") in {primary.info["master_replid"] for primary in target.shards}:
             raise OperatorError("the source is the cluster itself. Check the addresses.")
         check_replicas(target)
         if markers := [marker for marker in map(read_marker, target.primaries) if marker is not None]:

@@ -28,7 +28,7 @@ def measure_catalog() -> Iterator[tuple[str, float]]:
         "Apply an ACL file with one new user": lambda n: ("CATALOG", "SET", "users", f"{users}user {n} on"),
     }
     with LocalCluster(3, 1) as cluster, AdminConnection(Address(HOST, cluster.nodes[0].port), Access()) as link:
-        yield "Idle bus traffic without a catalog, bytes a second per node", _measure_traffic(link)
+        yield "Idle bus traffic with an empty catalog, bytes a second per node", _measure_traffic(link)
         link.call("CATALOG", "SET", "users", users)
         for number in range(INDEXES):
             link.call(*changes["Create an index"](CHANGES + number))
