@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
@@ -88,6 +89,15 @@ def _predict_settings(member: Member, old: Mapping[str, str], changes: Mapping[s
 def _rank_policy(policy: str) -> int:
     """Order the policies by the keys that they may evict: none, those with a TTL, or all."""
     return (policy != "noeviction") + policy.startswith("allkeys")
+
+
+def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:
+    """Yield a loss if a shard's keys would not fit once a node leads it. As a replica, the node ignores its limit."""
+    limit_bytes, primary_limit_bytes = (int(each.info["maxmemory"]) or sys.maxsize for each in (node, primary))
+    used_bytes = int((primary if node.is_primary else node).info["used_memory"])
+    if limit_bytes < min(primary_limit_bytes, used_bytes):
+        problem = f"{node.address} has a maxmemory of {limit_bytes:,} bytes, but its shard needs {used_bytes:,}"
+        yield Loss(Risk.EVICTION, problem, "Raise that limit")
 
 
 def require_no_evictions(primaries: Iterable[Member], *, waits_for_indexes: bool = True) -> None:

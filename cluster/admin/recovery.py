@@ -8,6 +8,7 @@ from pyredis_cluster.gossip.recovery.rule import choose
 
 from ..errors import OperatorError
 from .durability import unsafe_in_sync_mode
+from .evictions import list_promotion_losses
 from .losses import Loss, Risk, require_allowed
 from .topology import Member, Topology
 
@@ -25,6 +26,8 @@ def choose_successor(topology: Topology, node_id: str, mode: str | None, *, allo
         replica = _choose_replica(topology, node_id, is_forced=bool(mode))
     if mode and not replica.allows_data_loss:
         require_allowed(_list_forced_losses(topology, replica, mode), allowed)
+    if primary := topology.members.get(replica.myself.primary_id or ""):
+        require_allowed(list_promotion_losses(replica, primary), allowed)
     return replica
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import socket
-import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -13,6 +12,7 @@ from functools import cached_property, partial
 from .._util.closeable import Closeable
 from ..admin.catalog import CatalogStatus, read_catalog, read_status
 from ..admin.connections import Access, AdminConnection, in_parallel
+from ..admin.evictions import list_promotion_losses
 from ..admin.membership import describe_occupied
 from ..admin.plan import Address
 from ..admin.recovery import describe_outages
@@ -167,7 +167,7 @@ class Observation(Closeable):
         if not member.copy.is_healthy or member.info.get("aof_initial_rewrite_pending") == "1":
             problems.append("has not written its data to disk. If that lasts, see its log")
         primary = self.nodes.get(member.myself.primary_id or "", member)
-        if _maxmemory(member) < min(_maxmemory(primary), int(member.info["used_memory"])):
+        if any(list_promotion_losses(member, primary)):
             problems.append("has too low a maxmemory for the keys of its shard. Raise it")
         unsynced = describe_unsynced(member, self.topology.members)
         return replace(
@@ -225,10 +225,6 @@ class Observation(Closeable):
                 yield f"{node.address} has open slots. If no tool is migrating them, run `fix`."
         if problem := describe_disagreement([each for each in members.values() if nodes[each.node_id].is_admitted]):
             yield problem
-
-
-def _maxmemory(node: Member) -> int:
-    return int(node.info["maxmemory"]) or sys.maxsize
 
 
 def _list_addresses(views: Mapping[str, NodeView], known: Mapping[str, Member]) -> list[Address]:

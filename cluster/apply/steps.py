@@ -11,6 +11,7 @@ from ..admin import membership
 from ..admin.catalog import change_catalog, set_entries
 from ..admin.connections import in_parallel
 from ..admin.durability import Durability
+from ..admin.losses import LossRefused
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
@@ -175,7 +176,10 @@ class Remove(Step):
     def run(self, cluster: Observation) -> None:
         if self.node.is_up and any(job.active for job in list_jobs(cluster.nodes[self.node.id].connection)):
             raise ClusterUnready(f"{self.node} is migrating slots")
-        membership.forget_node(cluster.topology, self.node.id, will_rejoin=self.node.is_listed)
+        try:
+            membership.forget_node(cluster.topology, self.node.id, will_rejoin=self.node.is_listed)
+        except LossRefused as error:
+            raise LossRefused(f"{error} Give that flag to `del-node {self.node.id}`.") from None
 
 
 @dataclass(frozen=True)

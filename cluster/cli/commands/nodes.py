@@ -9,7 +9,9 @@ import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
+from ...admin.catalog import read_catalog
 from ...admin.connections import Access, AdminConnection
+from ...admin.evictions import list_promotion_losses
 from ...admin.losses import Risk
 from ...admin.membership import (
     add_node,
@@ -134,6 +136,9 @@ def _prepare(
             raise OperatorError(problem)
         if replica and primary is None:
             primary = choose_primary(topology, member.location)
+        has_own_limit = "maxmemory" not in read_catalog(topology.members.values())
+        if primary and has_own_limit and (loss := next(list_promotion_losses(member, primary), None)):
+            raise OperatorError(f"{loss.description}. {loss.remedy} first.")
         if names := ", ".join(prepare_node(topology, member)):
             operator.console.print(
                 f"{address} lacked the cluster's {names}. The catalog now has them, and overrides the nodes' files."
@@ -168,7 +173,7 @@ def del_node_command(
 @click.option("--force", "mode", flag_value="FORCE", help="Do not wait for the primary. Writes may be lost.")
 @click.option("--takeover", "mode", flag_value="TAKEOVER", help="Also skip the election, if there is no majority.")
 @click.option("--dry-run", is_flag=True, help="Show which replica would be promoted.")
-@allow_options(Risk.DATA)
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_target
 def failover(
     operator: Operator, target: Target, name: str, mode: str | None, dry_run: bool, allowed: frozenset[Risk]
@@ -179,7 +184,7 @@ def failover(
     """
     if target.has_sentinels:
         if mode or dry_run or allowed:
-            raise click.UsageError("--force, --takeover, --dry-run and --allow-data-loss need cluster mode")
+            raise click.UsageError("--force, --takeover, --dry-run and the --allow-* flags need cluster mode")
         _fail_over_group(operator, target, name)
         return
     with target.read() as topology:

@@ -48,3 +48,13 @@ def test_replace_does_not_evict_the_other_keys() -> None:
     for words in (("restore", "saved"), ("import", "saved/shard-0.rdb")):
         assert "--allow-eviction" in fail(*words, "--replace")
     assert succeed("call", "keys", "*") == "live\n"
+
+
+def test_replica_with_too_low_a_limit_is_neither_promoted_nor_added() -> None:
+    create("--nodes", 2, "--replicas", 1)
+    port = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[1].port
+    succeed("call", "--cluster", port, "config", "set", "maxmemory", 1)
+    assert "--allow-eviction" in fail("failover", port)
+    succeed("failover", port, "--dry-run", "--allow-eviction")
+    succeed("del-node", port, "--keep-process")
+    assert "has a maxmemory of 1 " in fail("add-node", f"127.0.0.1:{port}", "--replica")
