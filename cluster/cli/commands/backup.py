@@ -120,6 +120,8 @@ def _back_up(operator: Operator, target: Target, directory: Location, *, diskles
 
 def _record_backup(target: Target, started_s: float) -> None:
     """Send an age rather than a time, so that this machine's clock does not matter."""
+    if target.local is not None and target.local.describe_lost_directories():
+        raise OperatorError("a node has lost its directory, and would exit at a change of the catalog")
     with read_topology(target.running_seeds(), target.access, target.identity, allow_standalone=True) as topology:
         if members := [member for member in topology.members.values() if member.has_catalog]:
             change_catalog(members, "RECORDBACKUP", [str(int(time.monotonic() - started_s))])
