@@ -219,7 +219,7 @@ def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: boo
     try:
         with allowing_data_loss([member]):  # Its check for other copies would use a stale view. Ours has passed.
             member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT", *condition)
-    except NodeRefused:
+    except (NodeRefused, NodeUnreachable):  # In sync mode, a new primary that cannot lead closes the connection.
         if not read_member(member.connection).myself.ranges:
             raise
         invite(Topology({each.node_id: each for each in others}), [member])

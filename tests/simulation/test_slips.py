@@ -49,7 +49,7 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
         return call(connection, *args, **options)
 
     if keys:
-        primary.call("SET", "b", "kept")
+        primary.call("SET", "b" if primary.core.myself.owned & 1 else "a", "kept")
     with read_topology([other.address], world.access) as topology, pytest.MonkeyPatch.context() as patch:
         if noticed_by == "tool":
             promote()

@@ -425,7 +425,7 @@ def test_forget_keeps_the_guarantee(processes: SimulatedProcesses) -> None:
     shard = Shard(processes, spares=2)
     with pytest.raises(ResponseError, match="only copy"):
         shard.spares[0].call("CLUSTER", "FORGET", node_id(shard.primary))
-    assert shard.spares[0].call("CLUSTER", "FORGET", node_id(shard.replica)) == b"OK"
+    assert shard.primary.call("CLUSTER", "FORGET", node_id(shard.replica)) == b"OK"
     wait_until(lambda: replica_count(shard.primary) == "0", "the replica is dropped")
     assert shard.primary.call("INCR", KEY) == 1
 
