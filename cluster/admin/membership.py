@@ -191,8 +191,10 @@ def forget_node(
         orphan.connection.call("CLUSTER", "REPLICATE", choose_primary(remaining, orphan.location).node_id)
     recipients = [other for other in others if node_id in other.views]
     if all(other.is_pyredis for other in recipients):  # Redis before 7.2 does not gossip a removal.
-        recipients = sorted(recipients, key=lambda other: not other.state_ok)[:1]
-    with allowing_data_loss(recipients if Risk.DATA in allowed else ()):
+        recipients = sorted(recipients, key=_rank_recipient)[:1]
+    gives_up_majority = Risk.MAJORITY in allowed and all(other.is_pyredis for other in recipients)
+    overridden = recipients if Risk.DATA in allowed or gives_up_majority else ()
+    with allowing_data_loss(overridden, in_any_mode=gives_up_majority):
         for other in recipients:
             other.connection.call("CLUSTER", "FORGET", node_id)
     if member := topology.members.get(node_id):
@@ -206,13 +208,18 @@ def forget_node(
     return view.address
 
 
+def _rank_recipient(member: Member) -> tuple[bool, bool, bool, str]:
+    """Make concurrent tools choose the same node, which then checks each removal against those before it."""
+    return not member.state_ok, not member.myself.ranges, member.is_primary, member.node_id
+
+
 def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: bool) -> None:
     # 1. The replica wins an election. 2. A member that has not heard of that accepts FORGET. 3. The slots are lost.
     condition = ["NOSLOTS"] if member.is_pyredis else []
     try:
         with allowing_data_loss([member]):  # Its check for other copies would use a stale view. Ours has passed.
             member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT", *condition)
-    except NodeRefused:
+    except (NodeRefused, NodeUnreachable):  # In sync mode, a new primary that cannot lead closes the connection.
         if not read_member(member.connection).myself.ranges:
             raise
         invite(Topology({each.node_id: each for each in others}), [member])
@@ -239,10 +246,10 @@ def _require_removable(topology: Topology, node_id: str, allowed: Collection[Ris
 def _list_majority_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
     voters = {node_id for node_id, view in topology.views.items() if "learner" not in view.flags}
     running = {node_id for node_id, member in topology.members.items() if node_id in voters and member.is_pyredis}
-    if leaving.node_id in running and voters != running and 2 * len(running) == len(voters) + 1:
+    if leaving.node_id in running and voters != running and len(running) == len(voters) // 2 + 1:
         yield Loss(
             Risk.MAJORITY,
-            f"without {leaving.address}, only {len(running) - 1} of {len(voters) - 1} voters would respond",
+            f"without {leaving.address}, only {len(running) - 1} of the {len(voters)} current voters would respond",
             f"Start or remove {', '.join(sorted(map(topology.name_of, voters - running)))} first",
         )
 

@@ -8,6 +8,7 @@ from pyredis_cluster.gossip.recovery.rule import choose
 
 from ..errors import OperatorError
 from .durability import unsafe_in_sync_mode
+from .evictions import list_promotion_losses
 from .losses import Loss, Risk, require_allowed
 from .topology import Member, Topology
 
@@ -25,6 +26,8 @@ def choose_successor(topology: Topology, node_id: str, mode: str | None, *, allo
         replica = _choose_replica(topology, node_id, is_forced=bool(mode))
     if mode and not replica.allows_data_loss:
         require_allowed(_list_forced_losses(topology, replica, mode), allowed)
+    if primary := topology.members.get(replica.myself.primary_id or ""):
+        require_allowed(list_promotion_losses(replica, primary), allowed)
     return replica
 
 
@@ -84,7 +87,9 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
     primary, shard = topology.members.get(primary_id), topology.shard_of(primary_id)
     override = " --allow-data-loss" * topology.is_sync
     if not shard:
-        return f"Start one of its nodes, or give up their keys with `fix --with-unreachable-primaries{override}`."
+        return (
+            "Start one of its nodes, or give up their keys with `fix --with-unreachable-primaries --allow-data-loss`."
+        )
     best = find_best_copy(shard)
     if best is None:
         return "Wait until its nodes have loaded their data."

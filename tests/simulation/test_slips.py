@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
@@ -33,7 +34,8 @@ def start_empty_node(world: World) -> Node:
 def test_del_node_spares_a_replica_that_has_just_been_promoted(
     world: World, noticed_by: str, keys: int, is_sync: bool
 ) -> None:
-    (primary, replica), (other, _) = world.list_shards()
+    # FORGET goes to the primary with the lowest ID.
+    (other, _), (primary, replica) = sorted(world.list_shards(), key=lambda shard: shard[0].core.myself.id)
     call = AdminConnection.call
 
     def promote() -> None:
@@ -47,7 +49,7 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
         return call(connection, *args, **options)
 
     if keys:
-        primary.call("SET", "b", "kept")
+        primary.call("SET", "b" if primary.core.myself.owned & 1 else "a", "kept")
     with read_topology([other.address], world.access) as topology, pytest.MonkeyPatch.context() as patch:
         if noticed_by == "tool":
             promote()
@@ -64,15 +66,43 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
 def test_del_node_keeps_the_majority(world: World) -> None:
     primary, running, stopped = world.nodes
     stopped.machine.cut_power()
+    wait_for(world, lambda: primary.core.view.failed)
     with read_topology([primary.address], world.access) as topology:
-        with pytest.raises(LossRefused, match=r"1 of 2 voters.*--allow-majority-loss"):
+        with pytest.raises(LossRefused, match=r"1 of the 3 current voters.*--allow-majority-loss"):
             forget_node(topology, running.core.myself.id, allowed={Risk.DATA})
         assert len(primary.core.nodes) == 3
         forget_node(topology, running.core.myself.id, allowed={Risk.MAJORITY})
 
 
+@simulated(topology="cluster", shards=1, replicas=4)
+def test_two_removals_at_once_keep_the_majority(world: World) -> None:
+    primary, _, *running, stopped = world.nodes
+    stopped.machine.cut_power()
+    wait_for(world, lambda: primary.core.view.failed)
+    call, checked = AdminConnection.call, []
+
+    def call_together(connection: AdminConnection, *args: object, **options: object) -> object:
+        if args[:2] == ("CLUSTER", "FORGET"):
+            checked.append(args)
+            wait_for(world, lambda: len(checked) == 2)
+        return call(connection, *args, **options)
+
+    def remove(node: Node) -> None:
+        with read_topology([node.address], world.access) as topology, suppress(NodeRefused):
+            forget_node(topology, node.core.myself.id)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AdminConnection, "call", call_together)
+        for thread in [world.operator.spawn("del-node", partial(remove, node)) for node in running]:
+            thread.join()
+    assert primary.core.health.ok and len(primary.core.nodes) == 4
+    primary.call("CATALOG", "SET", "hz", 20)
+    with read_topology([primary.address], world.access) as topology, pytest.raises(LossRefused):
+        forget_node(topology, world.nodes[1].core.myself.id)
+
+
 @in_two_shards
-def test_empty_node_that_forgets_all_peers_leaves_the_slots_served(world: World) -> None:
+def test_empty_node_that_forgets_all_peers_removes_no_copy(world: World) -> None:
     primaries, empty = world.list_primaries(), start_empty_node(world)
     primaries[0].call("CLUSTER", "MEET", *empty.client_endpoint)
     wait_for(world, lambda: empty.core.health.ok and len(empty.core.nodes) == 5)
@@ -80,7 +110,7 @@ def test_empty_node_that_forgets_all_peers_leaves_the_slots_served(world: World)
         with suppress(NodeRefused):
             empty.call("CLUSTER", "FORGET", node.core.myself.id)
     world.scheduler.sleep(2)
-    assert all(node.core.health.ok for node in primaries)
+    assert all(node.core.health.ok and len(node.core.nodes) == 5 for node in primaries)
 
 
 @pytest.mark.parametrize("is_invited", [False, True])
@@ -98,19 +128,25 @@ def test_nodes_that_have_met_each_other_cannot_bring_their_mode_into_a_cluster(w
     assert len(member.core.nodes) == 4
 
 
-@pytest.mark.parametrize("is_invited", [False, True])
+@pytest.mark.parametrize("with_id", ["", "first", "second", "first second"])
+@pytest.mark.parametrize("contact", ["is invited", "invites", "newcomer"])
 @in_two_shards
-def test_member_that_has_moved_to_another_cluster_does_not_connect_the_two(world: World, is_invited: bool) -> None:
+def test_member_that_has_moved_to_another_cluster_does_not_connect_the_two(
+    world: World, contact: str, with_id: str
+) -> None:
     member, moved, other = world.nodes[0], world.nodes[3], start_empty_node(world)
     other.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    for node in (member, other):
-        node.call("CATALOG", "CREATE")
+    assert not member.core.view.find_cluster_id()
+    for name in with_id.split():
+        (member if name == "first" else other).call("CATALOG", "CREATE")
     moved.call("CLUSTER", "RESET")  # It keeps its ID, and the first cluster has not forgotten it.
     other.call("CLUSTER", "MEET", *moved.client_endpoint)
     world.scheduler.sleep(2)
-    inviter, invited = (member, moved) if is_invited else (moved, member)
+    meetings = {"is invited": (member, moved), "invites": (moved, member)}
+    inviter, invited = meetings.get(contact) or (member, start_empty_node(world))
     inviter.call("CLUSTER", "MEET", *invited.client_endpoint)
-    world.scheduler.sleep(2)
-    assert (len(member.core.nodes), len(other.core.nodes)) == (4, 2)
+    world.scheduler.sleep(5)
+    size = 4 + (contact == "newcomer")
+    assert (len(member.core.nodes), len(other.core.nodes)) == (size, 2)
     with read_topology([member.address], world.access) as topology:
-        assert (len(topology.members), [*topology.unreachable]) == (3, [moved.core.myself.id])
+        assert (len(topology.members), [*topology.unreachable]) == (size - 1, [moved.core.myself.id])

@@ -120,6 +120,8 @@ def _back_up(operator: Operator, target: Target, directory: Location, *, diskles
 
 def _record_backup(target: Target, started_s: float) -> None:
     """Send an age rather than a time, so that this machine's clock does not matter."""
+    if target.local is not None and target.local.describe_lost_directories():
+        raise OperatorError("a node has lost its directory, and would exit at a change of the catalog")
     with read_topology(target.running_seeds(), target.access, target.identity, allow_standalone=True) as topology:
         if members := [member for member in topology.members.values() if member.has_catalog]:
             change_catalog(members, "RECORDBACKUP", [str(int(time.monotonic() - started_s))])
@@ -145,7 +147,7 @@ def restore(
 
     DIRECTORY may be s3://BUCKET/PREFIX. If it holds several backups, the newest is used.
     """
-    chosen = newest_backup(path)
+    chosen = newest_backup(path, allowed)
     values = read_saved_entries(chosen, users=True) if users else {}
     values |= read_saved_entries(chosen, users=False) if settings else {}
     manifest = read_manifest(chosen)
@@ -155,7 +157,13 @@ def restore(
     size = sum(shard.bytes for shard in manifest.shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
         warnings = restore_backup(
-            target.running_seeds(), target.access, chosen, replace=replace, on_progress=on_progress
+            target.running_seeds(),
+            target.access,
+            chosen,
+            replace=replace,
+            on_progress=on_progress,
+            settings=values,
+            allowed=allowed,
         )
     for warning in warnings:
         operator.console.print(warning, style="yellow", markup=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from hashlib import sha256
 from pathlib import Path
 
@@ -138,7 +139,8 @@ def test_backup_has_the_catalog_and_restore_applies_it_on_request() -> None:
     assert Path("saved/catalog.json").stat().st_mode & 0o777 == 0o600
     assert "lacks users and settings" in succeed("backup", "keys", "--user", "app", "--password", "pw")
     assert "has no users" in fail("restore", "keys", "--users")
-    apply_users("")
+    assert "is empty" in run("acl", "apply", "-", answer="").output
+    apply_users("user default on >old ~* &* +@all")
     succeed("config", "set", "hz", 30, "requirepass", "new")
     for options, hz, has_user in (([], 30, False), (["--settings"], 20, False), (["--users"], 20, True)):
         succeed("restore", "saved", *options)
@@ -169,3 +171,33 @@ def test_new_local_node_gets_the_users_that_were_set_at_run_time() -> None:
     assert "lacked the cluster's users" in succeed("add-node", "--port", free_port())
     succeed("restart")
     assert "2 users, the same on 2 nodes" in succeed("acl", "check")
+
+
+def test_local_cluster_has_an_id_from_the_start() -> None:
+    create("--nodes", 2)
+    first, second = re.findall(r"cluster_id:(\w+)", succeed("call", "--all", "info", "cluster"))
+    assert first == second
+
+
+def test_restore_checks_the_settings_before_it_loads_keys() -> None:
+    create("--nodes", 1)
+    succeed("call", "setrange", "large", 8_000_000, "x")
+    succeed("config", "set", "maxmemory", "6mb", "--allow-eviction")
+    succeed("backup", "saved")
+    succeed("config", "unset", "maxmemory")
+    succeed("call", "flushall")
+    assert "--allow-eviction" in fail("restore", "saved", "--settings")
+    assert "large" not in succeed("call", "keys", "*")
+    succeed("restore", "saved", "--settings", "--allow-eviction")
+
+
+@pytest.mark.parametrize("options", [("--set", "save="), ("--durability", "sync")])
+def test_turning_persistence_off_needs_a_flag(options: tuple[str, ...]) -> None:
+    create("--nodes", 1, *options)
+    succeed("config", "set", "appendonly", "yes")
+    succeed("call", "set", "key", 1)
+    assert "--allow-data-loss" in fail("config", "set", "appendonly", "NO")
+    if "sync" not in options:
+        assert "stop saving" in fail("config", "unset", "appendonly")
+    succeed("config", "set", "save", "")
+    succeed("config", "set", "appendonly", "no", "--allow-data-loss")

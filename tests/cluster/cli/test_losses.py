@@ -1,0 +1,60 @@
+"""Commands that give up keys say so first."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
+
+from .test_cli import create, fail, run, succeed
+
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
+
+
+def test_fix_gives_up_a_primary_only_with_the_flag_and_while_it_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    create("--nodes", 3, "--replicas", 0)
+    port, fix = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, ("fix", "--with-unreachable-primaries")
+    succeed("call", "set", "b", "kept")
+    succeed("stop", port)
+    assert "--allow-data-loss" in fail(*fix, "--yes")
+    monkeypatch.setattr("click.confirm", lambda question: succeed("start"))
+    assert "has changed meanwhile" in fail(*fix, "--allow-data-loss")
+    assert "kept" in succeed("call", "get", "b")
+    succeed("stop", port)
+    succeed(*fix, "--yes", "--allow-data-loss")
+
+
+@pytest.mark.parametrize("options", [("--nodes", 2), ("--standalone",)])
+def test_destroy_shows_the_number_of_keys(options: tuple[object, ...]) -> None:
+    create(*options, "--password", "secret")
+    succeed("call", "set", "key", 1)
+    assert "(1 key)" in run("destroy", answer="n\n").output
+    succeed("stop")
+    assert "unknown number" in run("destroy", answer="n\n").output
+
+
+def test_limit_is_not_lowered_while_a_shard_cannot_be_measured() -> None:
+    create("--nodes", 3, "--replicas", 0, "--set", "maxmemory=1gb")
+    succeed("stop", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port)
+    assert "--allow-eviction" in fail("config", "set", "maxmemory", "500mb")
+    succeed("config", "set", "maxmemory", "2gb")
+
+
+def test_replace_does_not_evict_the_other_keys() -> None:
+    create("--nodes", 1, "--set", "maxmemory=30mb", "--set", "maxmemory-policy=allkeys-lru")
+    succeed("call", "setrange", "old", 16_000_000, "x")
+    succeed("backup", "saved")
+    succeed("call", "del", "old")
+    succeed("call", "setrange", "live", 16_000_000, "x")
+    for words in (("restore", "saved"), ("import", "saved/shard-0.rdb")):
+        assert "--allow-eviction" in fail(*words, "--replace")
+    assert succeed("call", "keys", "*") == "live\n"
+
+
+def test_replica_with_too_low_a_limit_is_neither_promoted_nor_added() -> None:
+    create("--nodes", 2, "--replicas", 1)
+    port = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[1].port
+    succeed("call", "--cluster", port, "config", "set", "maxmemory", 1)
+    assert "--allow-eviction" in fail("failover", port)
+    succeed("failover", port, "--dry-run", "--allow-eviction")
+    succeed("del-node", port, "--keep-process")
+    assert "has a maxmemory of 1 " in fail("add-node", f"127.0.0.1:{port}", "--replica")
