@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pyredis_cluster.gossip.model.slot_set import mask_of, range_mask
+from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of, range_mask
 
 from ..protocol.errors import ClientError, ResponseError, TryAgainError
 from ..protocol.resp import Argument, encode_command, encode_commands, to_bytes
@@ -87,17 +87,22 @@ class ScanState:
         if not self._pending:
             return []
         current = self._pass = self._pass or _Pass(self._pending)
-        request = self._create_request(current)
-        yield from self._operations.run([request])
-        if isinstance(request.reply, ClientError):
-            raise request.reply
+        request = yield from self._fetch(current)
+        if self._slot_queries is _EXACT_QUERIES and isinstance(error := last_reply(request.details[:2]), ResponseError):
+            logger.warning("scan_iter cannot notice a half-migrated slot, or a primary that has lost data: %s", error)
+            self._slot_queries = _BASIC_QUERIES
+            return []
         if not (yield from self._is_same_process(current, request)):
             current.parts = 0
-        current.parts &= self._read_slots(request) if self._slot_queries else _lowest_bit(current.parts)
+        own, assigned = self._read_slots(request) if self._slot_queries else (_lowest_bit(current.parts), ALL_SLOTS)
+        current.parts &= own
         current.cursor, current.wire = to_bytes(request.reply[0]), request.wire
         if not current.parts:
             self._pass = None
             yield from self._back_off()
+            if own:  # Without full coverage, a slot may have no node. A working node and a new map must agree on that.
+                shards = self._router.slots.shards
+                self._pending &= assigned | mask_of(slot for slot, shard in enumerate(shards) if shard is not None)
             return []
         if current.cursor == b"0":
             self._pending &= ~current.parts
@@ -113,15 +118,20 @@ class ScanState:
         if self._router.deployment is not Deployment.CLUSTER:
             return mask_of(slots.one_slot_of_each_shard())
         self._slot_queries = _EXACT_QUERIES
-        return mask_of(slot for slot, shard in enumerate(slots.shards) if shard is not None)
+        return ALL_SLOTS  # The slot map may be from a node that is still joining.
 
-    def _create_request(self, current: _Pass) -> _PageRequest:
+    def _fetch(self, current: _Pass) -> Operation[_PageRequest]:
+        """Ask the node of a pass, which may be losing slots. Only if that fails, go by the slot map."""
         commands: list[Sequence[bytes]] = [(b"SCAN", current.cursor, *self._options), *self._slot_queries]
         if current.address is None:
             commands.append(_INFO)
-        part = _lowest_bit(current.parts).bit_length() - 1
-        slot, fixed = (None, self._targets[part]) if self._targets else (part, None)
-        return _PageRequest(encode_commands(commands), slot=slot, fixed=fixed, repeatable=True, count=len(commands))
+        payload, part = encode_commands(commands), _lowest_bit(current.parts).bit_length() - 1
+        for node in [self._targets[part]] if self._targets else dict.fromkeys([current.address, None]):
+            request = _PageRequest(payload, slot=part, fixed=node, repeatable=True, count=len(commands))
+            yield from self._operations.run([request])
+            if not isinstance(request.reply, ClientError):
+                return request
+        raise request.reply
 
     def _is_same_process(self, current: _Pass, request: _PageRequest) -> Operation[bool]:
         """Return whether a page comes from the process that has issued its cursor. Another has other hash seeds."""
@@ -136,21 +146,18 @@ class ScanState:
         yield from self._operations.run([info])
         return current.run_id != "" and current.run_id == _parse_run_id(info.reply)
 
-    def _read_slots(self, request: _PageRequest) -> int:
-        """Return a bit for each slot of which the node has all keys."""
+    def _read_slots(self, request: _PageRequest) -> tuple[int, int]:
+        """Return the slots of which the node has all keys, and those that it knows to have any owner."""
         reply, node = request.details[0], request.target
         assert node is not None
+        if isinstance(reply, ResponseError):
+            raise reply
         if self._slot_queries is _BASIC_QUERIES:
-            if isinstance(reply, ResponseError):
-                raise reply
             ranges = parse_slots(reply, node, self._router.options.address_remap)
-            return sum(range_mask(first, last) for first, last, shard in ranges if shard.primary == node)
-        if isinstance(state := last_reply(request.details[:2]), ResponseError):
-            logger.warning("scan_iter cannot notice a half-migrated slot, or a primary that has lost data: %s", state)
-            self._slot_queries = _BASIC_QUERIES
-            return 0
+            masks = [(shard.primary == node, range_mask(first, last)) for first, last, shard in ranges]
+            return sum(mask for is_own, mask in masks if is_own), sum(mask for _, mask in masks)
         # A primary that has restarted empty lists its slots until a replica has taken them over.
-        return 0 if "cluster_state:fail" in as_text(state) else _parse_own_slots(as_text(reply))
+        return (0, ALL_SLOTS) if "cluster_state:fail" in as_text(request.details[1]) else _parse_nodes(as_text(reply))
 
     def _back_off(self) -> Operation[None]:
         """Wait after a pass that has covered nothing. The time that the caller takes between pages does not count."""
@@ -172,10 +179,13 @@ def _parse_run_id(info: Any) -> str:
     return found[1] if found else ""
 
 
-def _parse_own_slots(nodes: str) -> int:
-    """Return the slots of `myself` in a reply to CLUSTER NODES, except those that it is migrating key by key."""
-    found = re.search(r"(?m)^\S+ \S+ myself\S*(?: \S+){5}(.*)", nodes)
-    slots = found[1] if found else ""
-    ranges = re.findall(r" (\d+)(?:-(\d+))?", slots)
-    migrating = mask_of(int(slot) for slot in re.findall(r"\[(\d+)->-", slots))
-    return sum(range_mask(int(first), int(last or first)) for first, last in ranges) & ~migrating
+def _parse_nodes(text: str) -> tuple[int, int]:
+    """Return the slots of `myself` in CLUSTER NODES, except those that it migrates key by key, and all nodes' slots."""
+    own = assigned = 0
+    for flags, slots in re.findall(r"(?m)^\S+ \S+ (\S+)(?: \S+){5}(.*)", text):
+        ranges = re.findall(r" (\d+)(?:-(\d+))?", slots)
+        mask = sum(range_mask(int(first), int(last or first)) for first, last in ranges)
+        assigned |= mask
+        if "myself" in flags:
+            own = mask & ~mask_of(map(int, re.findall(r"\[(\d+)->-", slots)))
+    return own, assigned

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
-from threading import Lock, get_ident
+from threading import Lock, local
 from types import TracebackType
 from typing import Any, NoReturn, Self, TypeVar
 
@@ -28,18 +29,28 @@ def _reject_second_reader() -> NoReturn:
     raise to_public_error(ClientError("another thread is waiting for a message of this subscription"))
 
 
+def _reject_reentry() -> NoReturn:
+    raise to_public_error(ClientError("a signal handler cannot use the subscription that it interrupts"))
+
+
+class _ThreadLock(local):
+    def __init__(self) -> None:
+        self.lock = Lock()
+
+
 class _Turns:
     """Lets one thread wait for messages while others change the subscriptions.
 
     Attributes:
+        entered: Held by each thread during its calls, so that its signal handler does not wait for it.
         reading: Held during `get_message`.
-        in_use: Held while an operation runs, by the thread `user`.
+        in_use: Held while an operation runs.
         turnstile: Held by a thread that has set `wakeup`. Locks are not fair, so the reader has to pass this one.
     """
 
     def __init__(self) -> None:
         self.reading, self.in_use, self.turnstile = Lock(), Lock(), Lock()
-        self.user = 0
+        self.entered = _ThreadLock()
         self.wakeup = SocketWakeup()
 
     def clear_wakeup(self) -> None:
@@ -60,32 +71,27 @@ class PubSub(SubscriberCore):
 
     def _run(self, operation: Operation[Any]) -> Any:
         turns = self._turns.get()
-        if turns.in_use.locked() and turns.user == get_ident():
-            raise to_public_error(ClientError("a signal handler cannot change the subscription that it interrupts"))
 
         def interrupt_reader() -> Any:
             turns.wakeup.set()
             return self._run_alone(operation)
 
-        return call_locked(turns.turnstile, interrupt_reader)
+        return self._enter(lambda: call_locked(turns.turnstile, interrupt_reader))
 
-    def _run_alone(self, operation: Operation[T]) -> T:
-        turns = self._turns.get()
-
-        def run() -> Any:
-            try:
-                turns.user = get_ident()
-                return self._client.run(operation)
-            finally:
-                turns.user = 0
-                operation.close()
-
+    def _enter(self, call: Callable[[], T]) -> T:
         try:
-            result: T = call_locked(turns.in_use, run)
-            return result
+            return call_locked(self._turns.get().entered.lock, call, if_busy=_reject_reentry)
         finally:
             if self._listener.closed:
                 self._close_connections_if_idle()
+
+    def _run_alone(self, operation: Operation[T]) -> T:
+        def run() -> Any:
+            with closing(operation):
+                return self._client.run(operation)
+
+        result: T = call_locked(self._turns.get().in_use, run)
+        return result
 
     def _read(self, until_ms: float, skip_confirmations: bool) -> Message | None:
         turns = self._turns.get()
@@ -109,7 +115,7 @@ class PubSub(SubscriberCore):
                 handler, or if the subscriber is closed or has no subscriptions.
         """
         read = partial(self._read, self._deadline_ms(timeout), ignore_subscribe_messages)
-        message = call_locked(self._turns.get().reading, read, if_busy=_reject_second_reader)
+        message = self._enter(lambda: call_locked(self._turns.get().reading, read, if_busy=_reject_second_reader))
         if message is None:
             return None
         if (handler := self._handler_of(message)) is None:

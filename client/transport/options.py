@@ -129,7 +129,7 @@ class ClientOptions:
             TRYAGAIN. It never causes a write that may have run to be resent, and `retry_timeout_ms` still applies.
         retry_writes: Whether to resend a write whose reply was lost, so that an INCR may count twice. If false, the
             call raises an `UnansweredError` whose `maybe_applied` is true.
-        socket_connect_timeout: Seconds allowed for connecting to one address, or None for no limit.
+        socket_connect_timeout: Seconds allowed for opening a connection, or None for no limit.
         socket_timeout: Seconds that a request may wait without sending or receiving a byte, or None for no limit.
         socket_keepalive: Whether to enable TCP keepalive.
         socket_keepalive_options: TCP socket options such as `{socket.TCP_KEEPIDLE: 60}`. By default, a connection is

@@ -7,10 +7,13 @@ from collections.abc import Iterator
 from itertools import islice
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import redis
 from pyredis_cluster import ClusterClient
+from pyredis_cluster.client.core import operations
+from pyredis_cluster.client.core.slot_map import parse_slots
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.simulator.nodes.script import settle, wait_for
@@ -123,3 +126,26 @@ def test_scan_keeps_its_cursor_only_for_the_same_process(world: World, restarts:
         node.start()
     settle(world)
     assert (first in scan) == restarts
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_scan_stays_on_a_node_whose_lowest_slots_leave(world: World) -> None:
+    (first, second), client, found = world.nodes, connect(world), []
+    for slot, key in enumerate(client.scan_iter(count=3)):
+        found.append(key)
+        if slot < 9:
+            first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", second.core.myself.id)
+            world.scheduler.sleep(0.3)
+            client.connect()
+    assert sorted(found) == sorted(KEYS)
+
+
+@simulated(topology="cluster", shards=2, replicas=0, directives={"cluster-require-full-coverage": "no"})
+def test_scan_skips_unassigned_slots_but_not_those_that_its_first_map_lacks(world: World) -> None:
+    client = connect(world)
+    world.nodes[0].call("CLUSTER", "DELSLOTS", 0)
+    world.scheduler.sleep(1)
+    scan = client.scan_iter(count=3)
+    with patch.object(operations, "parse_slots", lambda *args: parse_slots(*args)[:1]):
+        first = next(scan)
+    assert {first, *scan} == {*KEYS}

@@ -289,3 +289,9 @@ async def test_others_change_the_subscriptions_while_one_waits(cluster: TestClus
             nursery.start_soon(read)
             for start in range(3):
                 nursery.start_soon(use, [*received][start::3])
+
+
+def test_call_from_a_signal_handler_fails_instead_of_waiting_for_its_own_thread() -> None:
+    with ClusterClient().pubsub() as messages, pytest.raises(RedisError, match="signal handler"):
+        vars(messages._turns.get())["clear_wakeup"] = messages.unsubscribe
+        messages.get_message()
