@@ -189,6 +189,7 @@ class DataServer(Instance):
         is_fresh: Whether `report` was requested after the last call of `refresh`.
         role_since_ms: When its role or its upstream last changed or was told to.
         rebooted_ms: When it was seen to have restarted, if it has not answered PONG since.
+        has_boot_role: Whether it was seen to restart, and still has the role and upstream of that report.
     """
 
     def __init__(self, context: Context, owner: Owner, address: Address) -> None:
@@ -197,6 +198,7 @@ class DataServer(Instance):
         self.is_fresh = False
         self.role_since_ms = context.now_ms
         self.rebooted_ms: int | None = None
+        self.has_boot_role = False
         self.reported_ms = self._polled_ms = self._heard_ms = NEVER
         self._refreshes = 0
         self._subscription = InstanceLink(context.emit)
@@ -287,8 +289,9 @@ class DataServer(Instance):
         previous, self.report = self.report, report
         self.reported_ms, self.is_fresh = self._context.now_ms, refreshes == self._refreshes
         if (report.role, report.upstream) != (previous.role, previous.upstream):
-            self.role_since_ms = self.reported_ms
+            self.role_since_ms, self.has_boot_role = self.reported_ms, False
         if previous.run_id not in ("", report.run_id):
+            self.has_boot_role = True
             self.rebooted_ms = None if self.ping_status == "PONG" else self.reported_ms
             self._owner.notify("+reboot", self)
         self._owner.on_report(self, previous)

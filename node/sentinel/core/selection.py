@@ -166,7 +166,9 @@ def _find_trunk(group: Group) -> Lineage:
     """Return the history to continue. Offsets can be compared only within one history."""
     primary, reporting = group.primary.report, _list_reporting(group)
     related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
-    if (later := _list_later(group)) or not related or _has_restarted_as_replica(group.primary):
+    # 1. A detached replica lacks writes. 2. The primary restarts as its replica. That is no operator's choice.
+    has_lost_role = _has_restarted_as_replica(group.primary) or (group.primary.has_boot_role and not primary.is_primary)
+    if (later := _list_later(group)) or not related or has_lost_role:
         nodes, counts_failovers = later or reporting, True
     else:  # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
         nodes = [node for node in related if not primary.lineage.split(node.report.lineage)[1]]
