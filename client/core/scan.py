@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of, range_mask
+from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of, range_mask, slots_of
 
 from ..protocol.errors import ClientError, ResponseError, TryAgainError
 from ..protocol.resp import Argument, encode_command, encode_commands, to_bytes
@@ -53,6 +53,8 @@ class _Pass:
     """An iteration over one node. `parts` has the bits of `ScanState._pending` that it can still cover."""
 
     parts: int
+    route: int
+    """The slot that leads to the node, or its index among the explicit targets."""
     cursor: bytes = b"0"
     address: Address | None = None
     wire: Wire | None = None
@@ -86,7 +88,7 @@ class ScanState:
             self._pending = yield from self._list_parts()
         if not self._pending:
             return []
-        current = self._pass = self._pass or _Pass(self._pending)
+        current = self._pass = self._pass or self._begin_pass(self._pending)
         request = yield from self._fetch(current)
         if self._slot_queries is _EXACT_QUERIES and isinstance(error := last_reply(request.details[:2]), ResponseError):
             logger.warning("scan_iter cannot notice a half-migrated slot, or a primary that has lost data: %s", error)
@@ -94,7 +96,7 @@ class ScanState:
             return []
         if not (yield from self._is_same_process(current, request)):
             current.parts = 0
-        own, assigned = self._read_slots(request) if self._slot_queries else (_lowest_bit(current.parts), ALL_SLOTS)
+        own, assigned = self._read_slots(request) if self._slot_queries else (1 << current.route, ALL_SLOTS)
         current.parts &= own
         current.cursor, current.wire = to_bytes(request.reply[0]), request.wire
         if not current.parts:
@@ -120,12 +122,20 @@ class ScanState:
         self._slot_queries = _EXACT_QUERIES
         return ALL_SLOTS  # The slot map may be from a node that is still joining.
 
+    def _begin_pass(self, pending: int) -> _Pass:
+        """Take the node with the most pending slots. In the order of slots, a scan would chase a reshard's target."""
+        by_node: dict[Address, list[int]] = {}
+        for slot in slots_of(pending if self._slot_queries else 0):
+            if shard := self._router.slots.shards[slot]:
+                by_node.setdefault(shard.primary, []).append(slot)
+        return _Pass(pending, max(by_node.values(), key=len)[-1] if by_node else next(slots_of(pending)))
+
     def _fetch(self, current: _Pass) -> Operation[_PageRequest]:
         """Ask the node of a pass, which may be losing slots. Only if that fails, go by the slot map."""
         commands: list[Sequence[bytes]] = [(b"SCAN", current.cursor, *self._options), *self._slot_queries]
         if current.address is None:
             commands.append(_INFO)
-        payload, part = encode_commands(commands), _lowest_bit(current.parts).bit_length() - 1
+        payload, part = encode_commands(commands), current.route
         for node in [self._targets[part]] if self._targets else dict.fromkeys([current.address, None]):
             request = _PageRequest(payload, slot=part, fixed=node, repeatable=True, count=len(commands))
             yield from self._operations.run([request])
@@ -168,10 +178,6 @@ class ScanState:
             raise TryAgainError("TRYAGAIN The scan is incomplete, because a slot is still migrating or a shard is down")
         yield Sleep(pause_ms)
         yield from self._operations.refresh_nodes()
-
-
-def _lowest_bit(bits: int) -> int:
-    return bits & -bits
 
 
 def _parse_run_id(info: Any) -> str:
