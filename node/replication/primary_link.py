@@ -242,8 +242,8 @@ class PrimaryLink(Owner):
         offset = replication.guard.update_written_offset() or replication.primary.estimate_offset()
         can_lead = lineage.offset > 0 and self._config.replica_priority > 0 and not self._needs_operator
         is_stray = self._order is _Order.SENTINEL_TO_STRAY
-        keys = replication.guard.count_keys()
-        return Claim(lineage._replace(offset=offset), is_stray, can_lead, keys) if offset else None
+        claim = Claim(lineage._replace(offset=offset), is_stray, can_lead, has_refused=self.conflict is not None)
+        return claim if offset else None
 
     def _keep_data(self, conflict: Conflict) -> None:
         if conflict is not self.conflict:

@@ -8,7 +8,6 @@ so a replica of Redis does that itself. docs/guides/sentinel.md describes the ru
 from __future__ import annotations
 
 import logging
-import re
 from contextlib import suppress
 from pathlib import PurePath
 from typing import Final, NamedTuple
@@ -53,23 +52,24 @@ class Claim(NamedTuple):
 
     Attributes:
         is_stray: Whether Sentinel has taken it back from a primary that Sentinel had not announced.
+        has_refused: Whether it has kept its data at the last attempt.
     """
 
     lineage: Lineage
     is_stray: bool = False
     can_lead: bool = True
-    keys: int = 0
+    has_refused: bool = False
 
     def encode(self) -> bytes:
         branches, offset = self.lineage
-        return b"%b %d %d %d %d" % (encode_branches(branches), offset, self.is_stray, self.can_lead, self.keys)
+        return b"%b %d %d %d %d" % (encode_branches(branches), offset, self.is_stray, self.can_lead, self.has_refused)
 
-    def find_conflict(self, primary: Lineage, *, uptime_s: int, keys: int, has_redis_aof: bool) -> Conflict | None:
-        """Compare with a primary that has this many keys, and may have loaded them from Redis's AOF."""
+    def find_conflict(self, primary: Lineage, *, uptime_s: int, has_keys: bool, is_known: bool) -> Conflict | None:
+        """Compare with a primary. `is_known` is false if its lineage does not show where its keys come from."""
         conflict = find_conflict(primary, self.lineage, uptime_s=uptime_s, is_stray=self.is_stray)
-        # Redis's AOF has no position, so every start from it would look like a total loss. Only keys can be counted.
-        if not self.lineage.branches or (has_redis_aof and keys and not primary.is_related(self.lineage)):
-            return Conflict.DIVERGED if conflict and self.keys > 2 * keys else None
+        # Redis's AOF has no position, so every start from it would look like a loss. Only an empty primary proves one.
+        if has_keys and not (self.lineage.branches and (is_known or primary.is_related(self.lineage))):
+            return Conflict.DIVERGED if conflict and self.has_refused else None
         return Conflict.DIVERGED if conflict and not self.can_lead else conflict
 
     def find_conflict_with_redis(self, text: str, *, is_promoted: bool) -> Conflict | None:
@@ -82,17 +82,21 @@ class Claim(NamedTuple):
             return None
         if info.get("role") != "master":
             return None
-        keys, is_first_branch = sum(map(int, re.findall(r":keys=(\d{1,19})", text))), len(primary.branches) == 1
-        if keys and is_first_branch:
-            primary = primary._replace(offset=primary.offset + 1)  # Redis counts no writes until it has a replica.
-        has_aof = is_first_branch and info.get("aof_enabled") == "1"
-        return self.find_conflict(primary, uptime_s=uptime_s, keys=keys, has_redis_aof=has_aof)
+        has_keys = ":keys=" in text
+        may_have_loaded = has_keys and (info.get("aof_enabled") == "1" or primary.branches[0].offset > 0)
+        if has_keys and not primary.offset:
+            primary = primary._replace(offset=1)  # Redis counts no writes until it has a replica.
+        # Redis cannot yield, so it takes writes until it is replaced. Only a total loss justifies giving those up.
+        claim = self._replace(can_lead=False) if may_have_loaded else self
+        return claim.find_conflict(primary, uptime_s=uptime_s, has_keys=has_keys, is_known=not may_have_loaded)
 
 
 def parse_claim(text: bytes) -> Claim:
     try:
-        branches, offset, is_stray, can_lead, keys = text.split(b" ", 4)
-        return Claim(Lineage(parse_branches(branches), int(offset)), is_stray == b"1", can_lead == b"1", int(keys))
+        branches, offset, is_stray, can_lead, has_refused = text.split(b" ", 4)
+        return Claim(
+            Lineage(parse_branches(branches), int(offset)), is_stray == b"1", can_lead == b"1", has_refused == b"1"
+        )
     except ValueError:
         raise CommandError("Invalid REPLCONF claim") from None
 
@@ -176,8 +180,8 @@ class RestartGuard:
         uptime_s = 0 if self.ahead else (self._context.clock.monotonic_ms - self._started_ms) // 1000
         conflict = None
         if claim:
-            own, keys = own._replace(offset=self.update_written_offset()), self.count_keys()
-            conflict = claim.find_conflict(own, uptime_s=uptime_s, keys=keys, has_redis_aof=self.has_redis_aof)
+            own, has_keys = own._replace(offset=self.update_written_offset()), self.count_keys() > 0
+            conflict = claim.find_conflict(own, uptime_s=uptime_s, has_keys=has_keys, is_known=not self.has_redis_aof)
         if conflict is None and address in self.ahead:  # It has lost its data, or an operator has given that up.
             self._set_ahead([each for each in self.ahead if each != address])
         elif conflict is Conflict.BEHIND and address not in self.ahead and not self._context.state.is_replica:

@@ -12,6 +12,7 @@ from pyredis_cluster.node.replication.lineage import (
     parse_branches,
     read_lineage,
 )
+from pyredis_cluster.node.replication.restart_guard import Claim
 
 
 def lineage(text: str) -> Lineage:
@@ -70,3 +71,22 @@ def test_malformed_branches_count_as_none(text: bytes) -> None:
 def test_redis_at_offset_zero_counts_as_emptied_only_if_it_has_loaded_nothing(keys: str, conflict: Conflict) -> None:
     primary = read_lineage({"master_replid": "b", "master_repl_offset": "0", "rdb_last_load_keys_loaded": keys})
     assert find_conflict(primary, lineage("a-0-s 50"), uptime_s=0) is conflict
+
+
+REDIS_PRIMARIES = {
+    "empty": ("aof_enabled:1", BEHIND, BEHIND),
+    "emptied, with new keys": ("db0:keys=1", BEHIND, BEHIND),
+    "AOF": ("aof_enabled:1 db0:keys=1", None, DIVERGED),
+    "promoted without a backlog": ("rdb_last_load_keys_loaded:1 db0:keys=1", None, DIVERGED),
+    "old snapshot": ("master_replid2:a second_repl_offset:41 master_repl_offset:40 db0:keys=1", DIVERGED, DIVERGED),
+    "last snapshot": ("master_replid2:a second_repl_offset:51 master_repl_offset:50 db0:keys=1", None, None),
+}
+
+
+@pytest.mark.parametrize(("fields", "at_first", "after_refusal"), REDIS_PRIMARIES.values(), ids=REDIS_PRIMARIES)
+def test_redis_is_refused_only_on_proof_and_replaced_only_if_emptied(
+    fields: str, at_first: Conflict | None, after_refusal: Conflict | None
+) -> None:
+    info = f"role:master uptime_in_seconds:1 master_replid:b master_repl_offset:0 {fields}".replace(" ", "\n")
+    claims = [Claim(lineage("a-0-s 50"), has_refused=each) for each in (False, True)]
+    assert [each.find_conflict_with_redis(info, is_promoted=False) for each in claims] == [at_first, after_refusal]

@@ -178,9 +178,9 @@ def test_monitored_replica_keeps_keys_whose_position_is_unknown(processes: Simul
     assert (replica.call("GET", "n"), primary.call("GET", "n")) == (b"2", None)
 
 
-@pytest.mark.parametrize(("saved", "state"), [(4, "sync_conflict:diverged"), (9, "master_link_status:up")])
+@pytest.mark.parametrize(("saved", "state"), [(0, "sync_conflict:behind"), (1, "master_link_status:up")])
 @in_virtual_time
-def test_primary_that_starts_from_redis_aof_is_copied_unless_it_lacks_most_keys(
+def test_primary_that_starts_from_redis_aof_is_copied_unless_it_is_empty(
     processes: SimulatedProcesses, saved: int, state: str
 ) -> None:
     primary = processes.node(appendonly="yes", **OPTIONS)
@@ -194,7 +194,7 @@ def test_primary_that_starts_from_redis_aof_is_copied_unless_it_lacks_most_keys(
     wait_until(lambda: replica.info("replication")["master_link_status"] == "down", "the replica notices")
     primary.start()
     wait_until(lambda: state.encode() in replica.call("INFO"), "the replica reconnects")
-    assert primary.call("DBSIZE") == saved
+    assert replica.call("DBSIZE") == (saved or 10)
 
 
 @in_virtual_time
