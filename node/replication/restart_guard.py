@@ -169,10 +169,12 @@ class RestartGuard:
 
     def infer_claim(self, own: Lineage, replid: str, offset: int) -> Claim | None:
         """Return the claim of a Redis replica, if this server knows the history of the ID in its PSYNC."""
+        # Its offset also counts messages, so it may have no later data. That is not worth any of this server's writes.
+        can_lead = all(self.update_written_offset() <= branch.offset for branch in own.branches[-1:])
         for branches in (own.branches, *self._served) if self._was_monitored else ():
             for count, branch in enumerate(branches, 1):
                 if replid.startswith(branch.id):
-                    return Claim(Lineage(branches[:count], offset))
+                    return Claim(Lineage(branches[:count], offset), can_lead=can_lead)
         return None
 
     def admit_replica(self, own: Lineage, address: tuple[str, int], claim: Claim | None) -> None:

@@ -119,15 +119,15 @@ def test_redis_replica_that_has_diverged_keeps_its_data(processes: Processes) ->
     primary = processes.node(repl_diskless_sync_delay="0")
     primary.call("PUBLISH", "__sentinel__:hello", "hello")
     replica = processes.redis_8(replicaof=f"127.0.0.1 {primary.port}")
-    primary.call("SET", "old", 1)
+    primary.call("SET", "old", "x" * 10_000)
     wait_until(lambda: replica.call("GET", "old"), "replication")
     replica.kill(signal.SIGSTOP)
     primary.kill()
     primary.start()
-    primary.call("SET", "new", "x" * 10_000)
+    primary.call("SET", "new", 1)
     replica.kill(signal.SIGCONT)
     wait_until(lambda: "rejects its SYNC" in replica.log(), "the replica has tried both commands")
-    assert replica.call("KEYS", "*") == [b"old"]
+    assert [each.call("KEYS", "*") for each in (primary, replica)] == [[b"new"], [b"old"]]
 
 
 @pytest.mark.requires(REDIS)
