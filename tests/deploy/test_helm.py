@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import os
+import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -86,6 +88,31 @@ def test_upgrades_keep_the_secrets_and_remove_pods_only_after_the_drain(api: Con
         api.helm("uninstall", "db")
         api.helm(*INSTALL)
         assert read_secrets() == secrets
+
+
+def test_only_an_installation_forms_a_cluster(api: ControlPlane, tmp_path: Path) -> None:
+    def run_create_job() -> list[str]:
+        (container,) = api.get("/apis/batch/v1/namespaces/default/jobs/db-create")["spec"]["template"]["spec"][
+            "containers"
+        ]
+        variables = {"PATH": f"{tmp_path}:{os.defpath}"}
+        for variable in container.get("env", ()):
+            source = variable["valueFrom"]["configMapKeyRef"]
+            variables[variable["name"]] = api.read_files("configMap", source["name"]).get(source["key"], "")
+        return subprocess.check_output([*container["command"], *container["args"]], env=variables, text=True).split()
+
+    (tmp_path / "pyredis-cluster").write_text('#!/bin/sh\necho "$@"')
+    (tmp_path / "pyredis-cluster").chmod(0o755)
+    with Kubelet(api).running():
+        api.helm(*INSTALL)
+        assert "--create" in run_create_job()
+        api.helm(*UPGRADE)
+        api.helm("rollback", "db", "1")
+        assert "--create" not in run_create_job()
+        api.helm("uninstall", "db")
+        api.helm(*INSTALL)
+        assert "--create" in run_create_job()
+    assert "hook: pre-rollback" not in api.helm("template", *INSTALL[1:]), "kubectl would apply that hook at once"
 
 
 def test_scheduler_gives_no_host_or_zone_half_of_the_voters(api: ControlPlane) -> None:

@@ -64,8 +64,22 @@ spec:
             - name: CURRENT_PODS
               valueFrom: {configMapKeyRef: {name: {{ $name }}-size, key: pods, optional: true}}
 {{- if and .Values.create .Release.IsInstall }}
+{{- /* `lookup` finds nothing under Argo CD or `helm template`, which have no rollback hooks either. */}}
+{{- $installation := and (lookup "v1" "ConfigMap" .Release.Namespace "") uuidv4 }}
+{{- if $installation }}
 ---
-# Only an installation forms a cluster. An upgrade that finds only empty volumes fails.
+# A rollback to revision 1 starts the job below again, and this hook makes that job do nothing.
+# The hook outlives the release, so it names the installation that it applies to.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-rollback
+  annotations: {helm.sh/hook: pre-rollback}
+data:
+  installation: {{ quote $installation }}
+{{- end }}
+---
+# Only an installation forms a cluster. An upgrade or a rollback that finds only empty volumes fails.
 # This is no hook, because `helm --wait` and Argo CD would first wait for ready pods, which need a cluster.
 apiVersion: batch/v1
 kind: Job
@@ -78,7 +92,14 @@ spec:
       restartPolicy: Never
       {{- include "pyredis.applyPod" . | nindent 6 }}
           args:
-            - {{ include "pyredis.apply" . }} --create --yes --wait 600
+            - |
+              {{- if $installation }}
+              if [ "$ROLLED_BACK" = {{ $installation }} ]; then echo "A rollback forms no cluster."; exit; fi
+              {{- end }}
+              {{ include "pyredis.apply" . }} --create --yes --wait 600
+          env:
+            - name: ROLLED_BACK
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-rollback, key: installation, optional: true}}
 {{- end }}
 ---
 # Stores the file as the desired state. Helm waits until the cluster matches it, and fails if it is rejected.
