@@ -23,6 +23,9 @@ generateSecrets: true
 # What the cluster survives the loss of: a `host` or a `zone`. Pods stay pending unless there are at least three.
 # Zones need Kubernetes 1.35. For a trial on fewer hosts, use `none`.
 failureDomain: host
+# How many pods one host or zone may have. With 0, the limit is the largest number below half of the pods.
+# A change of the limit restarts one pod at a time, so set a number to scale without restarts.
+maxPodsPerDomain: 0
 
 # The memory limit must cover `maxmemory` plus the pages that are copied on write during a snapshot.
 resources:

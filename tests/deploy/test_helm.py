@@ -115,6 +115,15 @@ def test_only_an_installation_forms_a_cluster(api: ControlPlane, tmp_path: Path)
     assert "hook: pre-rollback" not in api.helm("template", *INSTALL[1:]), "kubectl would apply that hook at once"
 
 
+def test_scaling_with_a_fixed_limit_per_host_restarts_no_pod(api: ControlPlane) -> None:
+    with Kubelet(api).running():
+        api.helm(*INSTALL)
+        pods = wait_for_pods(api)
+        api.helm(*UPGRADE, "--set=shards=4,maxPodsPerDomain=2")
+        assert pods.items() < wait_for_pods(api).items()
+        api.helm(*UPGRADE, "--set=shards=1", error="Use at most 1")
+
+
 def test_scheduler_gives_no_host_or_zone_half_of_the_voters(api: ControlPlane) -> None:
     def place(pods: int, values: str) -> list[str]:
         """Return the host of each pod, or "" for a pending pod."""

@@ -4,6 +4,15 @@
 {{ ternary 5 $count (eq $count 4) }}
 {{- end }}
 
+{{- define "pyredis.maxPodsPerDomain" -}}
+{{- $minority := div (sub (include "pyredis.podCount" .) 1) 2 -}}
+{{- $limit := default $minority .Values.maxPodsPerDomain | int64 -}}
+{{- if gt $limit $minority -}}
+{{ fail (printf "maxPodsPerDomain=%d lets one %s have half of the pods. Use at most %d." $limit .Values.failureDomain $minority) }}
+{{- end -}}
+{{ $limit }}
+{{- end }}
+
 {{- define "pyredis.nodeDomain" -}}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}

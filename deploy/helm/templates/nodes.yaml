@@ -33,7 +33,7 @@ spec:
         # No host or zone gets half of the voters. With fewer than minDomains domains, maxSkew is a plain limit for each.
         # A required even spread would instead keep a pod from returning to its volume after a host is added or lost.
         - topologyKey: {{ ternary "topology.kubernetes.io/zone" "kubernetes.io/hostname" $hasZones }}
-          maxSkew: {{ div (sub (include "pyredis.podCount" .) 1) 2 }}
+          maxSkew: {{ include "pyredis.maxPodsPerDomain" . }}
           minDomains: 1000000
           whenUnsatisfiable: DoNotSchedule
           labelSelector: {matchLabels: {{ $labels }}}
