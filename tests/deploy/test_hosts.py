@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
 import shutil
 import subprocess
+import sys
+import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.style.test_deploy import DEPLOY, ROOT, image_steps, load_yaml
+from tests.support.processes import wait_until
 
-from .machines import NAMESPACE_PROGRAMS, Machine, Network
+from .machines import NAMESPACE_PROGRAMS, TIMEOUT_S, Machine, Network
 from .test_releases import create_checkout
+from .writer import TAGS
 
 pytestmark = [pytest.mark.long, pytest.mark.requires("bash", "openssl", *NAMESPACE_PROGRAMS)]
+
+WRITER = str(Path(__file__).with_name("writer.py"))
 
 
 @pytest.fixture
@@ -51,32 +59,85 @@ def test_compose_services_form_a_cluster_that_survives_new_addresses(network: Ne
             network.remove_machine(machine)
 
 
-def install(host: Machine, checkout: Path) -> None:
+class Unit:
+    """The running command of a systemd unit."""
+
+    def __init__(self, host: Machine, unit: str) -> None:
+        name, at, instance = unit.partition("@")
+        (command,) = re.findall(r"ExecStart=(.*)", (host.root / f"etc/systemd/system/{name}{at}.service").read_text())
+        self._directory = host.root / unit
+        self._start = partial(host.start, command.replace("%i", instance).split(), self._directory)
+        self._process = self._start()
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def restart_empty(self) -> None:
+        self.kill()
+        shutil.rmtree(self._directory)
+        self._process = self._start()
+
+
+def install(host: Machine, checkout: Path) -> dict[str, Unit]:
     """Run install.sh with stand-ins for pip and systemctl, and start the commands of the units that it enables."""
-    (units := host.root / "etc/systemd/system").mkdir(parents=True)
+    (host.root / "etc/systemd/system").mkdir(parents=True)
     (host.root / "etc/passwd").write_text("pyredis:x:0:0:::\n")
     (host.root / "etc/group").write_text("pyredis:x:0:\n")
     shutil.rmtree(host.root / "opt/pyredis")
     output = host.run("sh", "-c", 'PATH=$0/bin:$PATH "$0/deploy/systemd/install.sh" $1', checkout, host.name)
-    for unit in output.partition("enable --now")[2].split():
-        name, at, instance = unit.partition("@")
-        (command,) = re.findall(r"ExecStart=(.*)", (units / f"{name}{at}.service").read_text())
-        host.start(command.replace("%i", instance).split(), host.root / unit)
+    return {unit: Unit(host, unit) for unit in output.partition("enable --now")[2].split()}
 
 
-def test_three_hosts_form_a_cluster_that_survives_a_replacement(network: Network, tmp_path: Path) -> None:
+@pytest.mark.timeout(600)
+def test_three_hosts_lose_no_write_when_nodes_are_wiped_and_a_host_is_replaced(
+    network: Network, tmp_path: Path
+) -> None:
+    def wait_for_redundancy(host: Machine) -> None:
+        started_s = time.monotonic()
+        for port in ("7000", "7001"):
+            host.run("sh", "-c", find_in_guide(r"curl .*/readyz").replace("7000", port))
+
+        def is_redundant() -> bool:
+            shards = host.read_shards(7000)
+            return [len({node["hostname"] for node in shard if node["health"] == "online"}) for shard in shards] == [
+                2
+            ] * 3
+
+        wait_until(is_redundant, "each shard is on two hosts", TIMEOUT_S)
+        repairs_s.append(round(time.monotonic() - started_s, 1))
+        wait_for_writes()
+
+    def wait_for_writes() -> None:
+        size = acknowledged.stat().st_size
+        wait_until(
+            lambda: all(tag in acknowledged.read_text()[size:] for tag in TAGS), "all shards take writes", TIMEOUT_S
+        )
+
     subprocess.run(["bash", "-c", find_in_guide(r"deploy/prepare.sh \S+example.*")], cwd=tmp_path, check=True)
-    hosts = [network.add_machine(f"{name}.example") for name in "abc"]
-    for host in hosts:
-        install(host, tmp_path)
-    hosts[0].run(*find_in_guide(r"/opt/pyredis/bin/pyredis-cluster apply .*").split())
-    network.check_application(hosts[0], 7000)
+    file = tmp_path / "deployment/etc/cluster.toml"
+    file.write_text(file.read_text().replace('"async"', '"sync"'))
+    first, _, last = hosts = [network.add_machine(f"{name}.example") for name in "abc"]
+    units = {host: install(host, tmp_path) for host in hosts}
+    units[last]["pyredis-apply"].kill()  # Two watchers remain, and one of them will be lost with its host.
+    first.run(*find_in_guide(r"/opt/pyredis/bin/pyredis-cluster apply .*").split())
+    network.check_application(first, 7000)
 
-    network.remove_machine(hosts[0])
+    (acknowledged := tmp_path / "acknowledged").touch()
+    writer = last.start([sys.executable, WRITER, "/etc/pyredis", "b.example:7000", "c.example:7000"], tmp_path)
+    wait_for_writes()
+    repairs_s: list[float] = []
+    for host, port in itertools.product(hosts, (7000, 7001)):
+        units[host][f"pyredis-node@{port}"].restart_empty()
+        wait_for_redundancy(host)
+    network.remove_machine(first)
     install(host := network.add_machine("a.example"), tmp_path)
-    for port in ("7000", "7001"):
-        host.run("sh", "-c", find_in_guide(r"curl .*/readyz").replace("7000", port))
+    wait_for_redundancy(host)
+
+    writer.terminate()
+    assert writer.wait(TIMEOUT_S) == 0, (last.root / "log").read_text()[-2000:]
+    print(f"{len(acknowledged.read_text().split())} acknowledged writes, and repairs of {repairs_s} seconds")
+    assert max(repairs_s) < 30
     network.check_application(host, 7000)
-    assert [len({node["hostname"] for node in shard}) for shard in host.read_shards(7000)] == [2] * 3
     scrape = "import urllib.request as web; print(web.urlopen('http://b.example:27001/metrics').read())"
     assert "redis_aof_enabled 1" in host.run("python", "-c", scrape)
