@@ -67,7 +67,7 @@ class Claim(NamedTuple):
     def find_conflict(self, primary: Lineage, *, uptime_s: int, has_keys: bool, is_known: bool) -> Conflict | None:
         """Compare with a primary. `is_known` is false if its lineage does not show where its keys come from."""
         conflict = find_conflict(primary, self.lineage, uptime_s=uptime_s, is_stray=self.is_stray)
-        # Redis's AOF has no position, so every start from it would look like a loss. Only an empty primary proves one.
+        # Without a position, every start from Redis's AOF would look like a loss. Only an empty primary proves one.
         if has_keys and not (self.lineage.branches and (is_known or primary.is_related(self.lineage))):
             return Conflict.DIVERGED if conflict and self.has_refused else None
         return Conflict.DIVERGED if conflict and not self.can_lead else conflict
