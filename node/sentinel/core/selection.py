@@ -173,6 +173,8 @@ def _find_trunk(group: Group) -> Lineage:
     else:  # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
         nodes = [node for node in related if not primary.lineage.split(node.report.lineage)[1]]
         counts_failovers = not primary.is_primary
+    reports = [node.report for node in reporting if node is not group.primary]
+    strays = {each.replid: each.inherited_offset for each in reports if each.is_primary and each.lineage.has_restarted}
 
     def rank(node: DataServer, rival: DataServer) -> tuple[bool, bool, bool, int]:
         """Prefer a failover, then the history in use, and then the longer one without a detached replica's writes."""
@@ -183,7 +185,9 @@ def _find_trunk(group: Group) -> Lineage:
         is_outlasted = 0 <= rival.report.link_down_ms <= report.link_down_ms - RECENT_S * 1000
         is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
         is_in_use = is_following and report.offset > report.lineage.find_shared_offset(other)
-        length = reached if reached and has_cause(own[:1], Cause.MANUAL) else report.inherited_offset
+        # The writes of a stray primary do not count, and neither do they on its replicas.
+        stray_offset = strays.get(report.replid, report.offset)
+        length = reached if reached and has_cause(own[:1], Cause.MANUAL) else min(report.inherited_offset, stray_offset)
         return has_failover, has_failover and node is group.primary, is_in_use, length
 
     best = None

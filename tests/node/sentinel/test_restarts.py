@@ -410,3 +410,37 @@ def test_wait_counts_a_replica_once_after_its_power_cut(world: World) -> None:
         wait_for(world, lambda: replica.data.replication.link_up)
         world.scheduler.sleep(0.01)
         assert client.call("WAIT", 1, 0) == 1
+
+
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["detached", "restarted"])
+@simulated(
+    topology="sentinel", replicas=2, persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
+)
+def test_stray_does_not_win_because_the_primary_restarts_as_its_replica(world: World, is_restarted: bool) -> None:
+    stray, [sentinel] = world.data_nodes[0], world.sentinels
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 10)
+    settle(world)
+    primary, good = sorted(world.data_nodes[1:], key=lambda node: node.data.state.is_replica)
+    sentinel.process.freeze()
+    if is_restarted:
+        shut_down(stray)
+        start(world, stray)
+    else:
+        stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("SET", "stray", "x" * 10_000)
+    primary.call("SET", "later", 1)
+    wait_for(world, lambda: good.call("GET", "later"))
+    if not is_restarted:  # Through the primary, it would take the stray's REPLICAOF NO ONE for a choice.
+        good.call("REPLICAOF", "NO", "ONE")
+    kill(primary)
+    primary.machine.disk.root.change({"data": Directory()})
+    start(world, primary)
+    wait_for(world, lambda: primary.data.replication.link_up)
+    if is_restarted:
+        shut_down(good)
+        start(world, good)
+    sentinel.process.thaw()
+    assert world.timeline.wait_for_line("+switch-master", 60)
+    settle(world)
+    assert primary.call("KEYS", "*") == [b"later"]
