@@ -90,15 +90,18 @@ def test_restore_counts_the_index_and_its_libraries(indexed: LocalCluster) -> No
 
 
 def test_repeated_backup_outlives_its_seed() -> None:
+    def count_backups() -> int:
+        return len([*Path("saved").glob("2*Z/manifest.json")])
+
     with LocalCluster(1, 2) as cluster:
         seed = cluster.nodes[-1]
         words = ["backup", "saved", "--every", "1s", "--cluster", str(seed.port)]
         with subprocess.Popen([sys.executable, "-P", "-m", "pyredis_cluster", *words]) as process:
             try:
-                wait_until(lambda: [*Path("saved").glob("2*Z")], "the first backup", 120)
+                wait_until(lambda: count_backups() > 0, "the first backup", 120)
                 seed.kill()
-                count = len([*Path("saved").glob("2*Z")])
-                wait_until(lambda: len([*Path("saved").glob("2*Z")]) > count + 1, "further backups", 120)
+                count = count_backups()
+                wait_until(lambda: count_backups() > count + 1, "further backups", 120)
             finally:
                 process.kill()
 

@@ -461,6 +461,8 @@ def test_keys_of_a_target_without_slots_are_not_overlooked(processes: Processes)
         migration.source.call("CLUSTER", "FORGET", node_id(target))
     target.kill(signal.SIGSTOP)
     wait_until(lambda: is_primary(migration.spare), "the replica has taken over")
+    target.kill(signal.SIGCONT)  # Otherwise FORGET would already be rejected for the sake of the majority.
+    wait_until(lambda: b"fail" not in migration.source.call("CLUSTER", "NODES"), "the old target is back")
     with pytest.raises(ResponseError, match="still holds 4 keys"):
         migration.source.call("CLUSTER", "FORGET", node_id(migration.spare))
 
