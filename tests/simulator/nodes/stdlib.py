@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 import outcome
 from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.node.scripting.engine import _SOURCES
 from pyredis_cluster.resharding.slot_keys import count_keys
 
 from .machine.descriptors import os_error
@@ -70,6 +71,9 @@ def simulate_stdlib(scheduler: Scheduler, rng: Random) -> None:
     }
     for target, replacement in replacements.items():
         patch(target, replacement).start()
+    # Lua hashes addresses, so the size of its heap varies between processes. It decides when a script reads the clock.
+    before, after = _SOURCES[b"sandbox"].split(b"hooks_since_poll * gcinfo()")
+    _SOURCES[b"sandbox"] = before + b"hooks_since_poll * 200" + after
 
 
 def count_only(used_slots: Sequence[int]) -> None:
