@@ -82,7 +82,7 @@ kubernetes: build/kubernetes/bin/helm ## Install Helm and Kubernetes's control p
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)
 
-bench: $(BIN)/.runtime valkey-9 build/traffic/.recorded ## Regenerate docs/reference/benchmarks.md, or print a part [ARGS="--section memory"]
+bench: $(BIN)/.bench valkey-9 build/traffic/.recorded ## Regenerate docs/reference/benchmarks.md, or print a part [ARGS="--section memory"]
 	$(BIN)/python -m tests.bench --redis build/redis-8/bin/redis-server --traffic build/traffic \
 		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/reference/benchmarks.md)
 
@@ -164,7 +164,7 @@ $(BIN)/.pip: constraints.txt | $(BIN)/.runtime
 	$(PIP) --constraint constraints.txt pip
 	touch $@
 
-$(addprefix $(BIN)/.,test interop lint docs fuzz): $(BIN)/.%: $(BIN)/.runtime $(BIN)/.pip
+$(addprefix $(BIN)/.,test interop lint docs fuzz bench): $(BIN)/.%: $(BIN)/.runtime $(BIN)/.pip
 	$(PIP) --constraint constraints.txt --group $*
 	touch $@
 

@@ -17,6 +17,9 @@ from pyredis_cluster.node.host.platform import IS_LINUX
 
 from . import bulk, indexes, report
 from .catalog import measure_catalog
+from .clients import load
+from .clients.libraries import LIBRARIES
+from .clients.measure import measure_clients
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
 from .large_cluster import measure_large_cluster
@@ -38,7 +41,7 @@ from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
 
 SECTIONS = (
-    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark"),
+    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
     *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
@@ -53,6 +56,7 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.option("--valkey", type=_FILE, required=True, help="valkey-server.")
 @click.option("--section", "sections", multiple=True, type=click.Choice(SECTIONS), help="Run only this. Repeatable.")
 @click.option("--only", default="", metavar="REGEX", help="Measure only the workloads and commands with such a name.")
+@click.option("--client", "libraries", multiple=True, type=click.Choice(LIBRARIES), help="Only this one. Repeatable.")
 @click.option("--traffic", type=_DIRECTORY, help="Also replay the recordings of scripts/record_traffic.py in here.")
 @click.option(
     "--elements", type=click.IntRange(SIZES[0], SIZES[-1]), default=SIZES[-1], help="The largest value for `commands`."
@@ -67,7 +71,7 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 )
 def bench(
     redis: Path, valkey: Path, sections: tuple[str, ...], only: str, traffic: Path | None, rounds: int,
-    elements: int, documents: int, embeddings: Path | None, output: Path | None,
+    libraries: tuple[str, ...], elements: int, documents: int, embeddings: Path | None, output: Path | None,
 ) -> None:  # fmt: skip
     """Compare pyredis-node with Redis and Valkey, and print the results as Markdown."""
     if not IS_LINUX:
@@ -86,6 +90,8 @@ def bench(
             texts = chain(texts, _run_sweep(programs, only, elements, rounds, output))
         if "search" in (sections or SECTIONS):
             texts = chain(texts, _run_search(programs, documents, embeddings, rounds))
+        if "clients" in (sections or SECTIONS):
+            texts = chain(texts, _run_clients(programs, only, libraries or LIBRARIES, rounds))
         for text in texts:
             click.echo(text)
             page.append(text)
@@ -182,6 +188,12 @@ def _run_search(programs: Programs, documents: int, embeddings: Path | None, rou
     yield report.render_text_search(
         documents, *indexes.measure_text(ours, documents, rounds), *indexes.measure_first_use(ours)
     )
+
+
+def _run_clients(programs: Programs, only: str, libraries: tuple[str, ...], rounds: int) -> Iterator[str]:
+    pair = {name: programs[name] for name in (report.OURS, report.REDIS)}
+    if names := [name for name in load.WORKLOADS if re.search(only, name, re.IGNORECASE)]:
+        yield report.render_clients(measure_clients(pair, names, libraries, rounds=rounds))
 
 
 if __name__ == "__main__":

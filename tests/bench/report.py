@@ -7,11 +7,14 @@ import platform
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from importlib.metadata import version
 from pathlib import Path
 from statistics import geometric_mean, median
 
 from . import catalog, durability, indexes, large_cluster, sentinel, sizes, timeseries
 from .chart import Line, render_chart, render_panels
+from .clients import libraries, load
+from .clients.measure import SHARDS, Results
 from .failover import POLL_S, PRIMARIES
 from .resources import (
     APPLICATION_RULES,
@@ -371,6 +374,41 @@ Building the index took {build.cpu_s:.1f} s of CPU time and {build.bytes_per_doc
 paused clients for at most {build.pause_ms:.0f} ms.
 Not included in either section: a node loads the libraries on first use, which took {first_use_s:.1f} s and \
 {library_bytes >> 20} MB.
+"""
+
+
+def render_clients(results: Mapping[str, Results]) -> str:
+    summary, rows = [], []
+    for label, measured in results.items():
+        totals = {pair: [sample.total_us for sample in samples] for pair, samples in measured.items()}
+        peers = {name: median(totals[name, REDIS]) for name, _ in totals if name != libraries.OURS}
+        if peers and (libraries.OURS, OURS) in totals:
+            best = min(peers, key=peers.__getitem__)
+            pairs = ({OURS: totals[libraries.OURS, server], REDIS: totals[best, REDIS]} for server in (OURS, REDIS))
+            ratios = (_spread(_ratios(samples, OURS), ".2f", _TIMES) for samples in pairs)
+            summary.append([label, best, f"{peers[best]:.1f}", *ratios])
+        rows.append([f"**{label}**", *[""] * 6])
+        for pair, samples in measured.items():
+            client_us, servers_us, per_s, p99_ms = map(median, zip(*samples, strict=True))
+            cpu = f"{client_us:.1f}", f"{servers_us:.1f}", _spread(totals[pair], ".1f")
+            rows.append([*pair, *cpu, f"{per_s:,.0f}", f"{p99_ms:.2f}"])
+    names = dict.fromkeys(name for measured in results.values() for name, _ in measured)
+    versions = ", ".join(f"{name} {version(name.removesuffix('-py'))}" for name in (*names, "hiredis"))
+    return f"""## Python clients
+
+One process sends {load.READ_SHARE:.0%} GET and {1 - load.READ_SHARE:.0%} SET of {len(load.VALUE)} bytes to \
+{SHARDS} shards. Its threads or tasks share one client, and each waits for its reply.
+The nodes share one core, and the client has the other cores. The clients have their default settings, except that
+limits that would fail a call are raised. Versions: {versions}.
+
+The first table compares the CPU time per command of the client, with all its threads, and the servers together.
+The best peer is the other client that needs the least on Redis.
+
+{_table(["", "Best peer", "Best peer on Redis, µs", f"Our client on {OURS}", "Our client on Redis"], summary)}
+
+Throughput and latency depend on other load. The latency of a pipeline is that of all its commands.
+
+{_table(["Client", "Servers", "Client CPU, µs", "Servers' CPU, µs", "Sum, µs", "Commands/s", "p99, ms"], rows)}
 """
 
 

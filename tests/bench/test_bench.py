@@ -19,6 +19,8 @@ from pyredis_cluster.node.commands.table import discover
 
 from tests.bench import bulk, durability, report, resources, sizes, sweep
 from tests.bench.chart import render_chart
+from tests.bench.clients import libraries
+from tests.bench.clients.measure import measure_clients
 from tests.bench.failover import FAULTS, measure_failover
 from tests.bench.latency import send_at_rate
 from tests.bench.servers import run_server
@@ -183,6 +185,15 @@ def test_search_is_measured() -> None:
     vectors, text = _run_search(programs, 200, None, 1)
     assert "FT.SEARCH, FLOAT32 | 10 | 1.000" in vectors
     assert "FT.SEARCH for a tag" in text
+
+
+@pytest.mark.long
+@pytest.mark.requires("redis-8")
+def test_clients_are_measured() -> None:
+    programs = PROGRAMS | {report.REDIS: [require("redis-8")]}
+    workloads = "16 threads", "Pipelines of 100", "100 asyncio tasks"
+    results = measure_clients(programs, workloads, (libraries.OURS, libraries.REDIS_PY), rounds=1, round_s=0.2)
+    assert all(f"| {label} | redis-py |" in report.render_clients(results) for label in workloads)
 
 
 def test_partial_run_keeps_the_other_sections() -> None:

@@ -1,0 +1,1 @@
+"""Compare the bundled clients with other Python clients."""
