@@ -189,7 +189,8 @@ def test_search_is_measured() -> None:
 
 @pytest.mark.long
 @pytest.mark.requires("redis-8")
-def test_clients_are_measured() -> None:
+def test_clients_are_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(ROOT)  # The processes that send the load import `tests`.
     programs = PROGRAMS | {report.REDIS: [require("redis-8")]}
     workloads = "16 threads", "Pipelines of 100", "100 asyncio tasks"
     results = measure_clients(programs, workloads, (libraries.OURS, libraries.REDIS_PY), rounds=1, round_s=0.2)
