@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
 
-from ...replication.lineage import Lineage, read_lineage
+from ...replication.lineage import Cause, Lineage, has_cause, read_lineage
 from ...replication.restart_guard import AHEAD
 from .settings import PORT_MAX
 
@@ -116,6 +116,9 @@ def parse_report(reply: object) -> Report | None:
         is_replica = info["role"] == "slave"
         offset = int(info["slave_repl_offset" if is_replica else "master_repl_offset"])
         replicas = {Address(each[1], int(each[2])): each[3] for each in map(_INFO_REPLICA.match, info.values()) if each}
+        lineage = read_lineage(info)
+        # REPLICAOF NO ONE removes the link's fields, but does not make old data any fresher.
+        is_unsynced = info.get("repl_has_synced") == "0" and has_cause(lineage.branches[-1:], Cause.MANUAL)
         return Report(
             text=reply,
             run_id=info.get("run_id", ""),
@@ -124,12 +127,12 @@ def parse_report(reply: object) -> Report | None:
             ahead=tuple(address for address, state in replicas.items() if state == AHEAD),
             upstream=Address(info["master_host"], int(info["master_port"])) if is_replica else None,
             is_link_up=info.get("master_link_status") == "up",
-            link_down_ms=int(info.get("master_link_down_since_seconds", 0)) * 1000,
+            link_down_ms=int(info.get("master_link_down_since_seconds", -1 if is_unsynced else 0)) * 1000,
             replid=info.get("master_replid", ""),
             offset=offset,
             is_read_only=info.get("slave_read_only") == "1",
             fork_offset=max(0, int(info.get("second_repl_offset", 0)) - 1),
-            lineage=read_lineage(info),
+            lineage=lineage,
             uptime_s=int(info.get("uptime_in_seconds", 0)),
             has_guard="repl_lineage" in info,
             conflict=info.get("sync_conflict", "").upper(),

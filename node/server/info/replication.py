@@ -34,6 +34,7 @@ def replication_fields(server: DataNode) -> Fields:
         fields[f"slave{index}"] = f"ip={host},port={port},state={AHEAD},offset=0,lag=0"
     if not config.cluster_enabled:
         fields["repl_lineage"] = encode_branches(replication.lineage.branches).decode()
+        fields["repl_has_synced"] = int(replication.has_synced)
         if paths := replication.set_aside.paths():
             fields["set_aside_files"] = ",".join(map(str, paths))
     backlog = primary.backlog

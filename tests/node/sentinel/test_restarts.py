@@ -444,3 +444,20 @@ def test_stray_does_not_win_because_the_primary_restarts_as_its_replica(world: W
     assert world.timeline.wait_for_line("+switch-master", 60)
     settle(world)
     assert primary.call("KEYS", "*") == [b"later"]
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+@simulated(topology="sentinel", replicas=1, persistence="always", sentinel=SentinelSettings(1, 1))
+def test_detached_replica_is_promoted_only_if_it_has_synced_since_its_start(world: World, has_restarted: bool) -> None:
+    primary, replica = world.data_nodes
+    if has_restarted:
+        shut_down(replica)
+    primary.call("SET", "later", 1)
+    shut_down(primary)
+    if has_restarted:
+        start(world, replica)
+    replica.call("REPLICAOF", "NO", "ONE")
+    assert bool(world.timeline.wait_for_line("+switch-master", 5)) is not has_restarted
+    start(world, primary)
+    settle(world)
+    assert primary.call("GET", "later") == replica.call("GET", "later") == b"1"
