@@ -4,126 +4,158 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+from functools import partial
+from itertools import count
 from typing import Any, Final
 
 import trio
 
 from ..api.ring import RingCore
-from ..core.effects import Batch, Listen
-from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
 from ..transport import clock
 from ..transport.options import ClientOptions
-from ..transport.socket_stream import Address, Wire
 from ..transport.tls_socket import TlsSocket
+from .backend import Backend, Callback, T, Timer, call_later, wake
 from .client import AsyncClusterClient
 
 NEXT_ADDRESS_MS: Final = 250.0
 """How long a silent address delays the attempt on a host's next one (RFC 8305)."""
 
 
-def _move_on_after(timeout_ms: float) -> AbstractContextManager[trio.CancelScope]:
-    if clock.is_mocked() or hasattr(trio.lowlevel.current_clock(), "jump"):  # That is a `MockClock`.
-        return _move_on_after_real_time(timeout_ms)
-    return trio.move_on_after(timeout_ms / 1000)
+class _Future:
+    """The Trio implementation of `Future`."""
+
+    __slots__ = ("_is_done", "_task")
+
+    def __init__(self) -> None:
+        self._is_done = False
+        self._task: trio.lowlevel.Task | None = None
+
+    def done(self) -> bool:
+        return self._is_done
+
+    def set_result(self, result: None, /) -> None:
+        self._is_done = True
+        if self._task is not None:
+            trio.lowlevel.reschedule(self._task)
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if self._is_done:
+            return trio.lowlevel.checkpoint().__await__()
+        self._task = trio.lowlevel.current_task()
+        return trio.lowlevel.wait_task_rescheduled(self._abort).__await__()
+
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        self._is_done = True
+        return trio.lowlevel.Abort.SUCCEEDED
 
 
-@contextmanager
-def _move_on_after_real_time(timeout_ms: float) -> Iterator[trio.CancelScope]:
-    with trio.CancelScope() as scope:
-        timer = clock.ThreadTimer(timeout_ms, scope.cancel, trio.lowlevel.current_trio_token().run_sync_soon)
+class _Loop:
+    """The `Loop` of one `trio.run`. Its callbacks run in system tasks, so the client needs no nursery."""
+
+    create_future = _Future
+
+    def __init__(self) -> None:
+        self.call_soon_threadsafe = trio.lowlevel.current_trio_token().run_sync_soon
+        self._has_mock_clock = hasattr(trio.lowlevel.current_clock(), "jump")
+        self._is_closed = False
+        self._readers: dict[int, trio.CancelScope] = {}
+        self._writers: dict[int, trio.CancelScope] = {}
+        self._callbacks: list[Callback] = []
+        self._has_callbacks = _Future()
+        trio.lowlevel.spawn_system_task(self._run_callbacks)
+
+    async def _run_callbacks(self) -> None:
         try:
-            yield scope
+            while True:
+                await self._has_callbacks
+                callbacks, self._callbacks, self._has_callbacks = self._callbacks, [], _Future()
+                for callback in callbacks:
+                    callback()
         finally:
-            timer.cancel()
+            self._is_closed = True
+
+    def is_closed(self) -> bool:
+        return self._is_closed
+
+    def call_soon(self, callback: Callback, /) -> None:
+        self._callbacks.append(callback)
+        wake(self._has_callbacks)
+
+    def call_later(self, delay_s: float, callback: Callback, /) -> Timer:
+        if self._has_mock_clock:
+            return clock.ThreadTimer(delay_s * 1000, callback, self.call_soon_threadsafe)
+        return _call_after(partial(trio.sleep_until, trio.current_time() + delay_s), callback, times=range(1))
+
+    def add_reader(self, descriptor: int, callback: Callback, /) -> None:
+        self.remove_reader(descriptor)
+        self._readers[descriptor] = _call_after(partial(trio.lowlevel.wait_readable, descriptor), callback, count())
+
+    def remove_reader(self, descriptor: int, /) -> None:
+        if scope := self._readers.pop(descriptor, None):
+            scope.cancel()
+
+    def add_writer(self, descriptor: int, callback: Callback, /) -> None:
+        self.remove_writer(descriptor)
+        self._writers[descriptor] = _call_after(partial(trio.lowlevel.wait_writable, descriptor), callback, count())
+
+    def remove_writer(self, descriptor: int, /) -> None:
+        if scope := self._writers.pop(descriptor, None):
+            scope.cancel()
 
 
-class TrioWire(Wire):
-    """A wire that notifies Trio before closing its socket."""
+def _call_after(wait: Callable[[], Awaitable[None]], callback: Callback, times: Iterable[int]) -> trio.CancelScope:
+    """Wait and call back, once for each of `times`. Neither happens after the returned scope has been cancelled."""
 
-    __slots__ = ()
+    async def run() -> None:
+        with scope:
+            for _ in times:
+                if not scope.cancel_called:  # Otherwise the descriptor may have been closed.
+                    await wait()
+                if scope.cancel_called:
+                    return
+                callback()
 
-    def _before_close(self) -> None:
-        trio.lowlevel.notify_closing(self.sock)
-
-
-class TrioSemaphore:
-    """The Trio implementation of `Semaphore`."""
-
-    def __init__(self, count: int) -> None:
-        self._semaphore = trio.Semaphore(count)
-
-    def put(self, permit: bool, /) -> None:
-        self._semaphore.release()
-
-    async def take(self, wait_ms: float) -> bool:
-        try:
-            self._semaphore.acquire_nowait()
-            return True
-        except trio.WouldBlock:
-            with _move_on_after(wait_ms) as scope:
-                await self._semaphore.acquire()
-            return not scope.cancelled_caught
+    scope = trio.CancelScope()
+    trio.lowlevel.spawn_system_task(run)
+    return scope
 
 
-class TrioBackend:
+_LOOP: Final = trio.lowlevel.RunVar[_Loop]("loop")
+
+
+def _get_loop() -> _Loop:
+    try:
+        return _LOOP.get()
+    except LookupError:
+        _LOOP.set(_Loop())
+        return _LOOP.get()
+
+
+class TrioBackend(Backend):
     """The Trio implementation of `Backend`."""
 
-    create_semaphore = TrioSemaphore
+    get_loop = staticmethod(_get_loop)
 
     async def checkpoint(self) -> None:
         await trio.lowlevel.checkpoint()
 
-    async def sleep(self, duration_ms: float) -> None:
-        with _move_on_after(duration_ms):
-            await trio.sleep_forever()
-
-    async def open_wire(self, address: Address, options: ClientOptions) -> Wire:
-        (host, port), limit_ms = address, options.connect_timeout_ms
-        try:
-            with _move_on_after(limit_ms) as scope:
+    async def connect(self, host: str, port: int, options: ClientOptions) -> socket.socket | TlsSocket:
+        limit_ms = options.connect_timeout_ms
+        with trio.CancelScope() as scope:
+            timer = call_later(_get_loop(), limit_ms, scope.cancel)
+            try:
                 delay_s = min(NEXT_ADDRESS_MS, limit_ms / 4) / 1000
                 stream = await trio.open_tcp_stream(host, port, happy_eyeballs_delay=delay_s)
-                sock = await _detach_socket(stream, host, options.tls)
-        except OSError as error:
-            raise ConnectionLostError(f"can't connect to {host}:{port}: {error.strerror or error}") from error
-        if scope.cancelled_caught:
-            raise RequestTimeoutError(f"no connection to {host}:{port} within {limit_ms:.0f} ms")
-        return TrioWire(sock, address, decode_responses=options.decodes_on_connection, keepalive=options.keepalive)
+                return await _detach_socket(stream, host, options.tls)
+            finally:
+                timer.cancel()
+        raise TimeoutError
 
-    async def finish(self, wire: Wire, timeout_ms: float) -> list[Any]:
-        while True:
-            with _move_on_after(timeout_ms) as scope:
-                await (_wait_for_any([wire]) if wire.wants_write else trio.lowlevel.wait_readable(wire.sock))
-            if scope.cancelled_caught:
-                raise wire.close_as_timed_out(timeout_ms)
-            wire.on_writable()
-            if wire.on_readable():
-                return wire.replies
-
-    async def finish_all(self, exchanges: Iterable[tuple[Wire, Batch]]) -> None:
-
-        async def finish_one(wire: Wire, batch: Batch) -> None:
-            try:
-                batch.replies = await self.finish(wire, batch.timeout_ms)
-            except ClientError as error:
-                batch.error, batch.replies = error, wire.replies
-
+    async def run_for_each(self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
         async with trio.open_nursery() as nursery:
-            for wire, batch in exchanges:
-                nursery.start_soon(finish_one, wire, batch)
-
-    async def listen(self, effect: Listen) -> None:
-        connections = effect.connections
-        for connection in connections:
-            connection.send()
-        if not any(connection.wire.closed for connection in connections):
-            with _move_on_after(effect.timeout_ms) as scope, effect.wakeup.calling(scope.cancel):
-                await _wait_for_any([connection.wire for connection in connections])
-        for connection in connections:
-            if connection.error is None:
-                connection.receive()
+            for item in items:
+                nursery.start_soon(function, item)
 
 
 async def _detach_socket(stream: trio.SocketStream, host: str, tls: ssl.SSLContext | None) -> socket.socket | TlsSocket:
@@ -140,22 +172,6 @@ async def _detach_socket(stream: trio.SocketStream, host: str, tls: ssl.SSLConte
         tls_socket.close()
         raise
     return tls_socket
-
-
-async def _wait_for_any(wires: list[Wire]) -> None:
-    """Wait until a wire can receive, or can send more of its payload."""
-
-    async def wait(until: Callable[[Any], Awaitable[None]], wire: Wire) -> None:
-        with suppress(trio.ClosedResourceError):  # Another task has closed it, which the next read reports.
-            if not wire.closed:
-                await until(wire.sock)
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for wire in wires:
-            nursery.start_soon(wait, trio.lowlevel.wait_readable, wire)
-            if wire.wants_write:
-                nursery.start_soon(wait, trio.lowlevel.wait_writable, wire)
 
 
 class TrioClusterClient(AsyncClusterClient):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import uuid
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
 from math import inf
 from types import TracebackType
@@ -20,16 +20,31 @@ from ..api.base import ClientCore
 from ..api.pipeline import CommandQueue
 from ..api.pubsub import SubscriberCore
 from ..api.scripts import AsyncScript
-from ..core.effects import Batch, Close, Effect, Exchange, Lease, Listen, Open, Release, Retain, Send, Sleep, Wakeup
+from ..core.effects import (
+    Batch,
+    Close,
+    Confirm,
+    Effect,
+    Exchange,
+    Lease,
+    Listen,
+    Open,
+    Release,
+    Retain,
+    Send,
+    Sleep,
+    Wakeup,
+)
 from ..core.operations import Operation
 from ..core.pubsub_state import Message
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
-from ..transport.pool import PooledConnection
 from ..transport.process_local import ProcessLocal
 from .backend import Backend, Semaphore
 from .pool import TaskPools
+from .shared import SharedConnections
+from .wire import listen
 
 T = TypeVar("T")
 
@@ -40,8 +55,8 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     It has the methods and exceptions of `ClusterClient`, but commands are awaited. Any number of tasks may share one
     client, in one event loop at a time. Entering an `async with` block connects it.
 
-    Cancelling a request closes its connection. The command may or may not have run. The node lookup methods, such as
-    `get_nodes`, do not connect: await `connect` or a command first.
+    Concurrent calls share one connection per node. Cancelling a call does not affect the others, and its command may or
+    may not have run. The node lookup methods, such as `get_nodes`, do not connect: await `connect` or a command first.
     """
 
     _is_async_client: Literal[True] = True
@@ -49,6 +64,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
 
     def _open_pools(self) -> None:
         self._pools = TaskPools(self.options, self._backend, self._clock_ms)
+        self._shared = SharedConnections(self.options, self._backend)
 
     async def connect(self) -> Self:
         """Fetch the slot map and return the client. See `ClusterClient.connect`."""
@@ -58,13 +74,12 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     async def execute_command(self, *args: Any, **options: Any) -> Any:
         """Run any command and return its result. See `ClusterClient.execute_command`."""
         command = self.commands.make(args, options)
-        begun = self.operations.start_fast_path(command) if self._tracer is None else None
-        if begun is None:
+        batch = self.operations.start_fast_path(command) if self._tracer is None else None
+        if batch is None:
             return await self.run(self.trace(self.operations.execute(command), command.args[0]))
-        request, batch = begun
-        await self._exchange_one(batch)
+        await self._exchange(batch)
         if batch.error is not None or isinstance(batch.replies[0], ClientError):
-            return await self.run(self.operations.resume(command, request, batch))
+            return await self.run(self.operations.resume(command, batch))
         return batch.replies[0] if command.convert is None else command.convert(batch.replies[0])
 
     def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> AsyncPipeline:
@@ -143,6 +158,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     async def _close(self) -> None:
         await self.run(self.operations.close_connections())
         self._pools.close()
+        self._shared.retain(())
 
     async def aclose(self) -> None:
         """Close all connections. The client reconnects if it is used again."""
@@ -177,10 +193,9 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
 
     async def _perform(self, effect: Effect) -> None:
         if isinstance(effect, Exchange):
-            if len(effect.batches) == 1:
-                await self._exchange_one(effect.batches[0])
-            else:
-                await self._exchange_many(effect.batches)
+            await self._exchange_all(effect.batches)
+        elif isinstance(effect, Confirm):
+            await self._shared.confirm(effect)
         elif isinstance(effect, Sleep):
             await self._backend.sleep(effect.duration_ms)
         elif isinstance(effect, Lease):
@@ -194,8 +209,9 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
             effect.connection.release()
         elif isinstance(effect, Retain):
             self._pools.retain(effect.addresses)
+            self._shared.retain(effect.addresses)
         elif isinstance(effect, Listen):
-            await self._backend.listen(effect)
+            await listen(effect, self._backend)
         elif isinstance(effect, Send):
             for connection in effect.connections:
                 connection.send()
@@ -207,51 +223,18 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
         elif isinstance(effect, Close):
             effect.connection.wire.close()
 
-    async def _exchange_one(self, batch: Batch) -> None:
-        connection = batch.lease
-        if connection is None:
-            try:
-                connection = await self._pools.acquire(batch.address)
-            except ClientError as error:
-                batch.error = error
-                return
-        wire = batch.wire = connection.wire
-        try:
-            wire.begin(batch.payload, batch.count)
-            batch.replies = await self._backend.finish(wire, batch.timeout_ms)
-        except ClientError as error:
-            batch.error, batch.replies = error, wire.replies
-        except BaseException:
-            wire.close()
-            raise
-        finally:
-            if batch.lease is None or wire.closed:
-                connection.release()
+    def _exchange(self, batch: Batch) -> Coroutine[Any, Any, None]:
+        is_shared = batch.is_shareable and self.options.auto_pipelining
+        return self._shared.exchange(batch) if is_shared else self._pools.exchange(batch)
 
-    async def _exchange_many(self, batches: list[Batch]) -> None:
-        connections: list[tuple[PooledConnection, Batch]] = []
+    async def _exchange_all(self, batches: list[Batch]) -> None:
+        async def exchange(batch: Batch) -> None:
+            await self._exchange(batch)
+
         try:
-            # Acquire in address order, or two tasks could deadlock on exhausted pools.
-            for batch in sorted(batches, key=lambda batch: batch.address):
-                try:
-                    connections.append((await self._pools.acquire(batch.address), batch))
-                except ClientError as error:
-                    batch.error = error
-            begun = []
-            for connection, batch in connections:
-                try:
-                    connection.wire.begin(batch.payload, batch.count)
-                    begun.append((connection.wire, batch))
-                except ClientError as error:
-                    batch.error = error
-            await self._backend.finish_all(begun)
-        except BaseException:
-            for connection, _ in connections:
-                connection.wire.close()
-            raise
-        finally:
-            for connection, _ in connections:
-                connection.release()
+            await (self._exchange(batches[0]) if len(batches) == 1 else self._backend.run_for_each(exchange, batches))
+        except ExceptionGroup as group:  # The caller expects a credential provider's own exception.
+            raise group.exceptions[0] from None
 
 
 class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]

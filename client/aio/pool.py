@@ -1,15 +1,18 @@
-"""Acquire pooled connections in an asyncio or Trio task."""
+"""Open connections in an asyncio or Trio task, and pool those that a task needs for itself."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from ..protocol.errors import TransportError
+from ..core.effects import Batch
+from ..protocol.errors import ClientError, TransportError
+from ..transport.connection import convert_connect_errors
 from ..transport.options import ClientOptions
 from ..transport.pool import HEALTH_CHECK, PooledConnection, Pools
 from ..transport.push_connection import PushConnection
-from ..transport.socket_stream import Address, Wire
+from ..transport.socket_stream import Address
 from .backend import Backend, Semaphore
+from .wire import AsyncWire
 
 
 class TaskPools(Pools[Semaphore]):
@@ -28,7 +31,7 @@ class TaskPools(Pools[Semaphore]):
         try:
             connection = pool.take()
             if connection is None or (pool.is_check_due(connection) and not await self._check_health(connection)):
-                connection = PooledConnection(await self._open(address), pool)
+                connection = PooledConnection(await open_wire(address, self._options, self._backend), pool)
         except BaseException:
             pool.permits.put(permit)
             raise
@@ -37,41 +40,68 @@ class TaskPools(Pools[Semaphore]):
 
     async def _check_health(self, connection: PooledConnection) -> bool:
         """Return whether an idle connection answers. If it does not, discard it."""
-        try:
-            connection.wire.begin(HEALTH_CHECK, 1)
-            await self._backend.finish(connection.wire, self._options.request_timeout_ms)
-        except TransportError:
+        assert isinstance(connection.wire, AsyncWire)
+        if not (is_healthy := await check_health(connection.wire, self._options, self._backend)):
             connection.pool.put(connection)
-            return False
-        except BaseException:
-            connection.wire.close()
-            raise
-        return True
+        return is_healthy
+
+    async def exchange(self, batch: Batch) -> None:
+        """Send a batch on its lease or on a connection of its own, and store its replies or its error in it."""
+        try:
+            connection = batch.lease or await self.acquire(batch.address)
+        except ClientError as error:
+            batch.error = error
+            return
+        assert isinstance(connection.wire, AsyncWire)
+        try:
+            await _exchange_or_close(connection.wire, batch, self._backend)
+        finally:
+            if batch.lease is None or connection.wire.closed:
+                connection.release()
 
     async def open_push_connection(self, address: Address) -> PushConnection:
         """Open a push connection outside the pools."""
-        return PushConnection(address, await self._open(address))
+        wire = await open_wire(address, self._options, self._backend)
+        wire.detach()
+        return PushConnection(address, wire)
 
-    async def _fetch_credentials(self) -> Sequence[str] | None:
-        provider = self._options.credential_provider
-        if provider is None:
-            return None
-        if hasattr(provider, "get_credentials_async"):  # absent in older versions of redis-py
-            return await provider.get_credentials_async()
-        return provider.get_credentials()
 
-    async def _open(self, address: Address) -> Wire:
-        handshake = self._options.handshake(address, await self._fetch_credentials())
-        wire = await self._backend.open_wire(address, self._options)
-        try:
-            wire.begin(handshake.payload, handshake.replies)
-            replies = await self._backend.finish(wire, self._options.connect_timeout_ms)
-            handshake.check(replies)
-        except TransportError as error:
-            wire.close()
-            error.maybe_applied = False  # only the handshake was sent
-            raise
-        except BaseException:
-            wire.close()
-            raise
-        return wire
+async def open_wire(address: Address, options: ClientOptions, backend: Backend) -> AsyncWire:
+    """Connect to a node and log in, or raise TransportError or ResponseError."""
+    handshake = options.handshake(address, await _fetch_credentials(options))
+    with convert_connect_errors(*address, options.connect_timeout_ms):
+        wire = AsyncWire(await backend.connect(*address, options), address, options)
+    batch = Batch(address, handshake.payload, handshake.replies, options.connect_timeout_ms)
+    try:
+        await wire.exchange(batch, backend.get_loop())
+        if isinstance(batch.error, TransportError):
+            batch.error.maybe_applied = False  # only the handshake was sent
+            raise batch.error
+        handshake.check(batch.replies)
+    except BaseException:
+        wire.close()
+        raise
+    return wire
+
+
+async def check_health(wire: AsyncWire, options: ClientOptions, backend: Backend) -> bool:
+    """Return whether an idle wire answers. If it does not, it is closed."""
+    await _exchange_or_close(wire, Batch(wire.address, HEALTH_CHECK, 1, options.request_timeout_ms), backend)
+    return not wire.closed
+
+
+async def _exchange_or_close(wire: AsyncWire, batch: Batch, backend: Backend) -> None:
+    try:
+        await wire.exchange(batch, backend.get_loop())
+    except BaseException:
+        wire.close()  # That ends a blocking command or a watch.
+        raise
+
+
+async def _fetch_credentials(options: ClientOptions) -> Sequence[str] | None:
+    provider = options.credential_provider
+    if provider is None:
+        return None
+    if hasattr(provider, "get_credentials_async"):  # absent in older versions of redis-py
+        return await provider.get_credentials_async()
+    return provider.get_credentials()

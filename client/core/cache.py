@@ -232,7 +232,7 @@ class CachingOperations(Operations):
             return command.result(_copy_reply(entry.reply))
         return (yield from self._fetch(command, name, key))
 
-    def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
+    def start_fast_path(self, command: Command) -> Batch | None:
         """Disable the fast path, which would bypass the cache."""
         return None
 

@@ -6,14 +6,17 @@ never raises into the operation.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from ..protocol.errors import ClientError
 from ..transport.push_connection import PushConnection
 from ..transport.socket_stream import Address, Wire
+
+SHARED_BYTES_MAX: Final = 1024 * 1024
+"""A larger batch would delay its neighbors, and could exceed a limit for which the node closes the connection."""
 
 
 class Batch:
@@ -22,11 +25,16 @@ class Batch:
     Attributes:
         timeout_ms: How long the exchange may go without sending or receiving a byte.
         lease: A connection from `Lease` to use instead of a pooled one.
+        is_shareable: Whether the batches of other callers may queue behind it on its connection.
+        queued_ms: When a `Multiplexer` got it.
         replies: The replies that arrived.
         error: Why fewer than `count` replies arrived.
     """
 
-    __slots__ = ("address", "count", "error", "lease", "payload", "replies", "timeout_ms", "wire")
+    __slots__ = (
+        *("address", "count", "is_shareable", "lease", "payload", "timeout_ms"),
+        *("error", "queued_ms", "replies", "wire"),
+    )
 
     def __init__(self, address: Address, payload: bytes, count: int, timeout_ms: float, lease: Any = None) -> None:
         self.address = address
@@ -34,6 +42,8 @@ class Batch:
         self.count = count
         self.timeout_ms = timeout_ms
         self.lease = lease
+        self.is_shareable = lease is None and len(payload) <= SHARED_BYTES_MAX
+        self.queued_ms = 0.0
         self.wire: Wire | None = None
         """The connection that was used, if the exchange had only this batch."""
         self.replies: list[Any] = []
@@ -47,6 +57,20 @@ class Exchange:
 
     def __init__(self, batches: list[Batch]) -> None:
         self.batches = batches
+
+
+@dataclass(slots=True)
+class Confirm:
+    """Run WAIT or WAITAOF on each shared connection to a node, and collect each reply or ClientError in `replies`.
+
+    These commands cover only the writes of their own connection. Their timeout becomes the time until `deadline_ms`.
+    A driver that shares no connections ignores this effect.
+    """
+
+    address: Address
+    args: Sequence[bytes]
+    deadline_ms: float
+    replies: list[Any] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -77,7 +101,7 @@ class Release:
 class Retain:
     """Close the pools of all nodes except these, after a topology change."""
 
-    addresses: Iterable[Address]
+    addresses: Collection[Address]
 
 
 @dataclass(slots=True)
@@ -133,4 +157,4 @@ class Close:
     connection: PushConnection
 
 
-Effect = Exchange | Sleep | Lease | Release | Retain | Open | Listen | Send | Close
+Effect = Exchange | Confirm | Sleep | Lease | Release | Retain | Open | Listen | Send | Close

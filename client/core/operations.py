@@ -6,6 +6,7 @@ request has finished or has run out of time or attempts.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
@@ -37,15 +38,14 @@ from ..protocol.errors import (
 )
 from ..protocol.multi_slot import combine_replies, split_by_slot
 from ..protocol.resp import encode_command, to_args
-from ..transport.options import ReadFrom
 from ..transport.process_local import ProcessLocal
 from ..transport.socket_stream import Address
-from .effects import Batch, Effect, Exchange, Retain, Sleep
+from .effects import Batch, Confirm, Effect, Exchange, Retain, Sleep
 from .multi import ScriptRequest
 from .ordering import select_ready, select_retries
-from .plans import Command, Converter, Plan, is_barrier, pin_dependent_reads
+from .plans import Command, Converter, Plan, is_wait, pin_dependent_reads
 from .ring import CHANNELS_KEY, RING_COMMAND_TABLE, find_sort_patterns, is_ambiguous
-from .routing import ASKING, Deployment, Next, Nodes, Request, Router
+from .routing import ASKING, ERROR_RULES, Deployment, Next, Nodes, Request, Router
 from .sentinel import SentinelRouter
 from .slot_map import Shard, as_text, parse_fields, parse_slots
 from .streams import TailReadRequest, is_tail_read
@@ -61,7 +61,7 @@ ROUND_REQUESTS_MAX: Final = 10_000
 REFRESH_TIMEOUT_MS: Final = 1000.0
 # No further node is tried after this long, because the request that needs the slot map has its own deadline.
 REFRESH_TOTAL_MS: Final = 3000.0
-_UNKNOWN_COMMAND = CommandSpec()
+_UNKNOWN_COMMAND = CommandSpec(is_exclusive=True)
 LEARNED_COMMANDS_MAX: Final = 1024
 
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
@@ -234,9 +234,7 @@ class Operations:
 
     def _is_for_replica(self, spec: CommandSpec) -> bool:
         """Return whether a command for a standalone server is a read of keys that its replicas may serve."""
-        uses_replicas = (
-            self.router.deployment is Deployment.SENTINEL and self.router.options.read_from is not ReadFrom.PRIMARY
-        )
+        uses_replicas = self.router.deployment is Deployment.SENTINEL and self.router.uses_replicas
         return uses_replicas and spec.replica and spec.target in (Target.SLOT, Target.SPLIT)
 
     def _plan_on_nodes(self, command: Command, spec: CommandSpec, nodes: Nodes) -> Plan:
@@ -248,7 +246,7 @@ class Operations:
             return results if command.gather is None else command.gather(results)
 
         requests = [self._request(command.args, spec, fixed=address) for address in addresses]
-        return Plan(command, requests, merge, is_barrier(command))
+        return Plan(command, requests, merge, not is_wait(command))
 
     def _single_request(self, args: Sequence[bytes], spec: CommandSpec, slot: int | None) -> Request:
         if spec.runs_script:
@@ -267,6 +265,7 @@ class Operations:
             replica=spec.replica,
             repeatable=spec.repeatable,
             extra_ms=block_ms(spec, args) if spec.block or spec.keys is Keys.STREAMS else 0.0,
+            is_exclusive=spec.is_exclusive,
             args=args,
         )
 
@@ -290,7 +289,7 @@ class Operations:
         if spec.combine is Combine.PICK:
             router.shuffle(requests)
         requests = requests or [self._request(args, spec)]
-        return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), is_barrier(command))
+        return Plan(command, requests, lambda replies: combine_replies(spec.combine, replies, ()), not is_wait(command))
 
     def find_key(self, args: Sequence[bytes], ask: Ask) -> Operation[bytes | None]:
         """Return the key to route a transaction's command by, or None. It raises as `plan` does."""
@@ -326,37 +325,89 @@ class Operations:
 
     # Fast path
 
-    def start_fast_path(self, command: Command) -> tuple[Request, Batch] | None:
-        """Return the request and batch for a simple single-key command, or None if it needs `execute`.
+    def start_fast_path(self, command: Command) -> Batch | None:
+        """Return the batch for a simple single-key command, or None if it needs `execute`.
 
         The driver exchanges the batch itself, which avoids the cost of a generator. It calls `resume` unless the reply
         is a success.
         """
         args, router = command.args, self.router
-        spec, now_ms = FAST_PATH_COMMANDS.get(args[0]), self.clock_ms()
-        if spec is None or len(args) < 2 or command.nodes is not None or router.is_stale(now_ms):
+        spec = FAST_PATH_COMMANDS.get(args[0])
+        if spec is None or len(args) < 2 or command.nodes is not None:
             return None
-        request = Request(
-            encode_command(args), slot=key_slot(args[1]), replica=spec.replica, repeatable=spec.repeatable
-        )
-        target = router.choose(request, now_ms)
-        return request, Batch(target, request.payload, 1, router.options.request_timeout_ms)
+        target = router.choose_first(key_slot(args[1]), spec.replica, self.clock_ms)
+        return None if target is None else Batch(target, encode_command(args), 1, router.options.request_timeout_ms)
 
-    def resume(self, command: Command, request: Request, batch: Batch) -> Operation[Any]:
+    def resume(self, command: Command, batch: Batch) -> Operation[Any]:
         """Continue a fast-path command whose first exchange failed, and return its result."""
-        yield from self._run_round([request], ([batch], [[request]]))
+        (request,) = yield from self._retry_fast_path([command], [batch.address], [batch])
         outcome = command.result(request.reply)
         if isinstance(outcome, ClientError):
             raise outcome
         return outcome
+
+    def _route_simple_pipeline(self, commands: Sequence[Command]) -> list[Address] | None:
+        """Return each command's primary, or None unless all of them can take the fast path."""
+        if self.router.uses_replicas or not 0 < len(commands) <= ROUND_REQUESTS_MAX:
+            return None
+        choose, clock_ms, targets = self.router.choose_first, self.clock_ms, []
+        primaries: dict[int, Address] = {}  # Another thread may update the slot map meanwhile.
+        for command in commands:
+            args = command.args
+            if args[0] not in FAST_PATH_COMMANDS or len(args) < 2 or command.nodes is not None:
+                return None
+            slot = key_slot(args[1])
+            if (target := choose(slot, False, clock_ms)) is None:
+                return None
+            targets.append(primaries.setdefault(slot, target))
+        return None if self.router.is_standalone and len(set(targets)) > 1 else targets
+
+    def _run_simple_pipeline(self, commands: Sequence[Command], targets: list[Address]) -> Operation[list[Any]]:
+        payloads: dict[Address, list[bytes]] = defaultdict(list)
+        for command, target in zip(commands, targets, strict=True):
+            payloads[target].append(encode_command(command.args))
+        limit_ms = self.router.options.request_timeout_ms
+        batches = [Batch(target, b"".join(parts), len(parts), limit_ms) for target, parts in payloads.items()]
+        yield Exchange(batches)
+        if any(batch.error or not ERROR_RULES.keys().isdisjoint(map(type, batch.replies)) for batch in batches):
+            replies = [request.reply for request in (yield from self._retry_fast_path(commands, targets, batches))]
+        else:
+            by_node = {batch.address: iter(batch.replies) for batch in batches}
+            replies = [next(by_node[target]) for target in targets]
+        return [command.result(reply) for command, reply in zip(commands, replies, strict=True)]
+
+    def _retry_fast_path(
+        self, commands: Sequence[Command], targets: list[Address], batches: list[Batch]
+    ) -> Operation[list[Request]]:
+        """Plan the requests that the fast path has done without, and continue them after their first exchange."""
+        requests = []
+        for command, target in zip(commands, targets, strict=True):
+            requests += (yield from self.plan(command)).requests
+            requests[-1].target = target
+        groups = [[request for request in requests if request.target == batch.address] for batch in batches]
+        yield from self._run_round(requests, (batches, groups))
+        return requests
 
     # Execution
 
     def execute(self, command: Command) -> Operation[Any]:
         """Run a command and return its result, or raise ClientError."""
         plan = yield from self.plan(command)
-        yield from self.run(plan.requests)
+        yield from self._run_wait(plan.requests) if is_wait(command) else self.run(plan.requests)
         return plan.result()
+
+    def _run_wait(self, requests: list[Request]) -> Operation[None]:
+        """Run WAIT or WAITAOF on a pooled connection and on the shared ones, and keep the least that any confirms."""
+        # 1. SET runs on a shared connection. 2. WAIT runs on another, which has written nothing, and returns at once.
+        started_ms = self.clock_ms()
+        yield from self.run(requests)
+        for request in requests:
+            if request.target is not None and not isinstance(request.reply, ClientError):
+                shared = Confirm(request.target, request.args, started_ms + request.extra_ms)
+                yield shared
+                error = next((reply for reply in shared.replies if isinstance(reply, ClientError)), None)
+                policy = COMMAND_TABLE[request.args[0].upper()].combine
+                request.reply = error or combine_replies(policy, [request.reply, *shared.replies], ())
 
     def run_script(
         self, sha: bytes, source: bytes, arguments: Sequence[bytes], convert: Converter | None = None
@@ -374,8 +425,10 @@ class Operations:
         self._can_use_multi = request.ran_in_multi
         return plan.result()
 
-    def pipeline(self, commands: Iterable[Command]) -> Operation[list[Any]]:
+    def pipeline(self, commands: Sequence[Command]) -> Operation[list[Any]]:
         """Run the commands and return one result or ClientError for each, in order."""
+        if (targets := self._route_simple_pipeline(commands)) is not None:
+            return (yield from self._run_simple_pipeline(commands, targets))
         plans = []
         stages: list[list[Request]] = [[]]
         for command in commands:
@@ -385,7 +438,7 @@ class Operations:
                 stages += [plan.requests, []]
             else:
                 stages[-1] += plan.requests
-        if self.router.options.read_from is not ReadFrom.PRIMARY:
+        if self.router.uses_replicas:
             pin_dependent_reads(plans)
         yield from self.run(*stages)
         return [plan.outcome() for plan in plans]
@@ -461,11 +514,10 @@ class Operations:
     def _route(self, requests: list[Request], now_ms: float) -> None:
         """Choose each request's node. A slot's primary is chosen once, as another thread may update the slot map."""
         router = self.router
-        uses_replicas = router.options.read_from is not ReadFrom.PRIMARY
         primaries: dict[int | None, Address] = {}
         for request in requests:
             target = router.choose(request, now_ms)
-            if request.fixed is None and not (uses_replicas and request.replica):
+            if request.fixed is None and not (router.uses_replicas and request.replica):
                 request.target = primaries.setdefault(request.slot, target)
 
     def _group(self, requests: list[Request]) -> tuple[list[Batch], list[list[Request]]]:
@@ -493,7 +545,10 @@ class Operations:
                 count += request.count
                 extra_ms += request.extra_ms
             payload = payloads[0] if len(payloads) == 1 else b"".join(payloads)
-            batches.append(Batch(target, payload, count, limit_ms + extra_ms))
+            batch = Batch(target, payload, count, limit_ms + extra_ms)
+            if extra_ms or any(request.is_exclusive for request in group):
+                batch.is_shareable = False
+            batches.append(batch)
         return batches, list(by_node.values())
 
     def _dispatch_replies(

@@ -88,9 +88,9 @@ class Plan:
         return error
 
 
-def is_barrier(command: Command) -> bool:
-    """Return whether a per-node command is a pipeline barrier. WAIT must share a connection with earlier writes."""
-    return command.args[0].upper() not in (b"WAIT", b"WAITAOF")
+def is_wait(command: Command) -> bool:
+    """Return whether a command concerns the earlier writes of its connection. It is therefore no pipeline barrier."""
+    return command.args[0].upper() in (b"WAIT", b"WAITAOF")
 
 
 def pin_dependent_reads(plans: list[Plan]) -> None:

@@ -6,7 +6,7 @@ whether the request is finished, or should be resent now or later.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from math import inf
 from random import Random
@@ -85,6 +85,7 @@ class Request:
         slot: The slot to route by. If None, any primary can serve it.
         fixed: The only node to send it to, without redirects or retries.
         extra_ms: How long a blocking command may wait on the node.
+        is_exclusive: Whether it needs a connection of its own, even without `extra_ms`.
         count: The number of replies to `payload`. `last_reply` picks the one that matters.
         args: The command, for ordering it within a pipeline.
         executed: Whether `reply` is the command's result, rather than a routing or transport error.
@@ -103,6 +104,7 @@ class Request:
         "extra_ms",
         "failures",
         "fixed",
+        "is_exclusive",
         "losses",
         "payload",
         "policy_failures",
@@ -125,6 +127,7 @@ class Request:
         replica: bool = False,
         repeatable: bool = False,
         extra_ms: float = 0.0,
+        is_exclusive: bool = False,
         count: int = 1,
         args: Sequence[bytes] = (),
     ) -> None:
@@ -135,6 +138,7 @@ class Request:
         self.replica = replica
         self.repeatable = repeatable
         self.extra_ms = extra_ms
+        self.is_exclusive = is_exclusive
         self.count = count
         self.target: Address | None = None
         self.asking = False
@@ -215,6 +219,7 @@ class Router:
     ) -> None:
         self.options = options
         self.retry = retry
+        self.uses_replicas = options.read_from is not ReadFrom.PRIMARY
         self.deployment = Deployment.CLUSTER
         self.slots = SlotMap()
         self.has_slot_map = False
@@ -252,12 +257,23 @@ class Router:
             shard = None if slot is None else self.slots.shards[slot]
             if shard is None:
                 target = self._any_primary(request.tried, now_ms)
-            elif request.replica and shard.replicas and self.options.read_from is not ReadFrom.PRIMARY:
+            elif request.replica and shard.replicas and self.uses_replicas:
                 target = self._choose_reader(shard, request.tried, now_ms)
             else:
                 target = shard.primary
         request.target = target
         return target
+
+    def choose_first(self, slot: int, replica: bool, clock_ms: Callable[[], float]) -> Address | None:
+        """Choose the node for a first attempt, without the cost of a request. Return None if the slot map is stale."""
+        if self._age_max_ms != inf:
+            self.expire_slot_map(clock_ms(), self._age_max_ms)
+        shard = self.slots.shards[slot]
+        if shard is None or (self._stale and not self.is_ring):
+            return None
+        if replica and self.uses_replicas and shard.replicas:
+            return self._choose_reader(shard, set(), clock_ms())
+        return shard.primary
 
     def _choose_reader(self, shard: Shard, tried: set[Address], now_ms: float) -> Address:
         """Choose a healthy node that `read_from` allows, in the client's availability zone if there is one."""
@@ -428,11 +444,6 @@ class Router:
         """Mark the slot map as stale if it is older than `age_max_ms`."""
         self._stale = self._stale or now_ms - self._refreshed_at_ms > age_max_ms
 
-    def is_stale(self, now_ms: float) -> bool:
-        """Return whether the slot map is missing, too old or known to be stale."""
-        self.expire_slot_map(now_ms, self._age_max_ms)
-        return (self._stale and not self.is_ring) or not self.has_slot_map
-
     def refresh_due(self, now_ms: float) -> bool:
         """Return whether the caller should refresh a stale slot map. Returns True at most once per interval."""
         self.expire_slot_map(now_ms, self._age_max_ms)
@@ -475,7 +486,7 @@ class Router:
         self._refreshed_at_ms = now_ms
         self._suspects = {node: until for node, until in self._suspects.copy().items() if until > now_ms}
         self._last_readers, self._unanswered_at_ms = {}, {}
-        if deployment is Deployment.CLUSTER and self.options.read_from is not ReadFrom.PRIMARY:
+        if deployment is Deployment.CLUSTER and self.uses_replicas:
             self._age_max_ms = REPLICAS_AGE_MAX_MS * self._rng.uniform(0.5, 1.0)
         is_futile = any(primary in self._suspects for primary in self.slots.primaries())
         self._futile_refreshes = self._futile_refreshes + 1 if is_futile else 0

@@ -62,6 +62,8 @@ class CommandSpec:
         runs_script: Whether user code produces the reply.
         last: For `Keys.AT`, the index of the last key, which may be negative. It is 0 if there is only one key, and
             None if only the node can tell.
+        is_exclusive: Whether it needs a connection of its own, although it has no `block`. An administrative command
+            can take long, and some, such as CLIENT UNPAUSE, must not queue behind the commands that they release.
     """
 
     keys: Keys = Keys.NONE
@@ -74,19 +76,22 @@ class CommandSpec:
     block: tuple[int, float] | None = None
     runs_script: bool = False
     last: int | None = 0
+    is_exclusive: bool = False
 
 
 READ = CommandSpec(Keys.AT, 1, replica=True, repeatable=True)
 # A cursor is valid only on the node that returned it.
 READ_BY_CURSOR = replace(READ, replica=False)
 WRITE = CommandSpec(Keys.AT, 1)
-SERVER = CommandSpec()
+SERVER = CommandSpec(is_exclusive=True)
 SERVER_READ = CommandSpec(repeatable=True)
 _SECONDS, _MILLISECONDS = 1000.0, 1.0
 
 
 def _all(target: Target, combine: Combine, *, repeatable: bool = True, replica: bool = False) -> CommandSpec:
-    return CommandSpec(target=target, combine=combine, repeatable=repeatable, replica=replica)
+    return CommandSpec(
+        target=target, combine=combine, repeatable=repeatable, replica=replica, is_exclusive=not repeatable
+    )
 
 
 _ROWS: tuple[tuple[CommandSpec, str], ...] = (
@@ -133,7 +138,7 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     (replace(WRITE, keys=Keys.COUNTED, step=2), "MSETEX"),
     (replace(WRITE, keys=Keys.COUNTED, position=2, runs_script=True), "EVAL EVALSHA FCALL"),
     (replace(WRITE, keys=Keys.STREAMS), "XREADGROUP"),
-    (replace(WRITE, keys=Keys.ASK), "MIGRATE"),
+    (replace(WRITE, keys=Keys.ASK, is_exclusive=True), "MIGRATE"),
     (replace(WRITE, last=-2, block=(-1, _SECONDS)), "BLPOP BRPOP BZPOPMIN BZPOPMAX"),
     (replace(WRITE, last=2, block=(-1, _SECONDS)), "BLMOVE BRPOPLPUSH"),
     (replace(WRITE, keys=Keys.COUNTED, position=2, block=(1, _SECONDS)), "BLMPOP BZMPOP"),
@@ -166,6 +171,8 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     (READ, "ARCOUNT ARGET ARGETRANGE ARGREP ARINFO ARLASTITEMS ARLEN ARMGET ARNEXT AROP ARSCAN"),
     (WRITE, "ARDEL ARDELRANGE ARINSERT ARMSET ARRING ARSEEK ARSET"),
     (CommandSpec(Keys.CHANNEL), "PUBLISH"),
+    (CommandSpec(), "CLIENT|NO-EVICT CLIENT|NO-TOUCH CLIENT|SETINFO CLIENT|SETNAME"),
+    (replace(SERVER_READ, is_exclusive=True), "FUNCTION|STATS"),
     (SERVER_READ, "PING ECHO TIME INFO ROLE LASTSAVE COMMAND LOLWUT PUBSUB"),
     (
         SERVER_READ,
@@ -287,7 +294,9 @@ def spec_from_info(entry: Any) -> CommandSpec | None:
     else:
         keys = Keys.AT if position > 0 else Keys.NONE
     may_advance_cursor = "module" in flags and keys is Keys.NONE  # as FT.CURSOR READ does
-    spec = CommandSpec(keys, position, replica=readonly, repeatable=readonly and not may_advance_cursor)
+    repeatable = readonly and not may_advance_cursor
+    is_exclusive = "blocking" in flags or (keys is Keys.NONE and not repeatable)
+    spec = CommandSpec(keys, position, replica=readonly, repeatable=repeatable, is_exclusive=is_exclusive)
     if keys is Keys.AT and "movablekeys" in flags:
         return replace(spec, last=None)
     return spec if int(entry[4]) == position else replace(spec, last=int(entry[4]), step=max(int(entry[5]), 1))

@@ -96,13 +96,12 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             redis.exceptions.RedisClusterException: If the command changes connection state, as SELECT and MULTI do.
         """
         command = self.commands.make(args, options)
-        begun = self.operations.start_fast_path(command) if self._tracer is None else None
-        if begun is None:
+        batch = self.operations.start_fast_path(command) if self._tracer is None else None
+        if batch is None:
             return self.run(self.trace(self.operations.execute(command), command.args[0]))
-        request, batch = begun
         self._exchange_one(batch)
         if batch.error is not None or isinstance(batch.replies[0], ClientError):
-            return self.run(self.operations.resume(command, request, batch))
+            return self.run(self.operations.resume(command, batch))
         return batch.replies[0] if command.convert is None else command.convert(batch.replies[0])
 
     def pipeline(self, transaction: bool | None = None, shard_hint: object = None) -> Pipeline:

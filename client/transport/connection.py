@@ -23,19 +23,19 @@ DEFAULT_TIMEOUT_MS = 5000.0
 
 def open_socket(host: str, port: int, timeout_ms: float) -> socket.socket:
     """Open a TCP socket, or raise RequestTimeoutError or ConnectionLostError."""
-    with _convert_errors(host, port, timeout_ms):
+    with convert_connect_errors(host, port, timeout_ms):
         return socket.create_connection((host, port), timeout=None if timeout_ms == inf else max(timeout_ms, 1) / 1000)
 
 
 def open_tls_socket(host: str, port: int, timeout_ms: float, tls: ssl.SSLContext, name: str = "") -> TlsSocket:
     """Open a non-blocking TLS socket, or raise RequestTimeoutError or ConnectionLostError."""
     raw = open_socket(host, port, timeout_ms)
-    with _convert_errors(host, port, timeout_ms):
+    with convert_connect_errors(host, port, timeout_ms):
         return start_tls(raw, name or host, tls, timeout_ms)
 
 
 @contextmanager
-def _convert_errors(host: str, port: int, timeout_ms: float) -> Iterator[None]:
+def convert_connect_errors(host: str, port: int, timeout_ms: float) -> Iterator[None]:
     """Convert the errors of connecting to client errors."""
     try:
         yield

@@ -143,7 +143,9 @@ class ClientOptions:
         backoff_max_ms: The longest delay between retries, in milliseconds.
         refresh_interval_ms: The minimum milliseconds between refreshes of a stale slot map. It is shorter during a
             failover.
-        max_connections: The most pooled connections per node.
+        auto_pipelining: Whether the concurrent calls of an async client share a connection to each node. If false, each
+            call takes a connection from the pool, as the calls of a blocking client always do.
+        max_connections: The most pooled connections per node. Shared connections and subscribers do not count.
         pool_wait_ms: Milliseconds to wait for a free connection before raising `redis.exceptions.MaxConnectionsError`.
         address_remap: A function that translates each `(host, port)` that the cluster announces, for clients behind
             NAT.
@@ -191,6 +193,7 @@ class ClientOptions:
     backoff_base_ms: float = 8.0
     backoff_max_ms: float = 250.0
     refresh_interval_ms: float = 100.0
+    auto_pipelining: bool = True
     max_connections: int = 64
     pool_wait_ms: float = 3000.0
     address_remap: Callable[[Address], Address] | None = None
@@ -402,6 +405,7 @@ class ClientSettings(TypedDict, total=False):
     backoff_base_ms: float
     backoff_max_ms: float
     refresh_interval_ms: float
+    auto_pipelining: bool
     max_connections: int | None
     pool_wait_ms: float
     address_remap: Callable[[Address], Address] | None

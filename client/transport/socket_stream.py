@@ -58,6 +58,11 @@ def configure_socket(sock: socket.socket | TlsSocket, keepalive: Keepalive | Non
             sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
+def describe_loss(cause: OSError | None) -> str:
+    """Return why a connection has ended. Without a `cause`, the peer has closed it."""
+    return "closed by the peer" if cause is None else cause.strerror or str(cause)
+
+
 class Wire:
     """A connected socket, its reply decoder and its current exchange. I/O methods raise ConnectionLostError."""
 
@@ -220,9 +225,9 @@ class Wire:
     def close_as_lost(self, cause: OSError | None) -> TransportError:
         """Close the wire and return a ConnectionLostError."""
         host, port = self.address
-        what = cause.strerror or str(cause) if cause is not None else "closed by the peer"
         self.close()
-        return ConnectionLostError(f"connection to {host}:{port} lost: {what}", maybe_applied=self.sent_any)
+        message = f"connection to {host}:{port} lost: {describe_loss(cause)}"
+        return ConnectionLostError(message, maybe_applied=self.sent_any)
 
     def close_as_timed_out(self, limit_ms: float) -> RequestTimeoutError:
         """Close the wire and return a RequestTimeoutError."""

@@ -220,7 +220,7 @@ async def test_credential_provider_is_asked_for_each_connection(connect: Connect
     ],
 )
 async def test_keepalive_options_reach_the_socket(connect: Connect, options: Any, expected: tuple[int, ...]) -> None:
-    client = connect(**options)
+    client = connect(**options, auto_pipelining=False)
     await client.ping()
     (pool,) = client.wrapped._pools._pools.get().values()
     get = pool._idle[0].wire.sock.getsockopt
@@ -228,12 +228,13 @@ async def test_keepalive_options_reach_the_socket(connect: Connect, options: Any
     assert found[: len(expected)] == expected
 
 
+@pytest.mark.parametrize("is_shared", [True, False])
 async def test_health_check_replaces_a_dead_connection_before_a_write(
-    connect: Connect, server: ServerProcess, monkeypatch: pytest.MonkeyPatch
+    connect: Connect, server: ServerProcess, monkeypatch: pytest.MonkeyPatch, is_shared: bool
 ) -> None:
-    client = connect(health_check_interval=30)
+    client = connect(health_check_interval=30, auto_pipelining=is_shared)
     now_ms = 0.0
-    client.wrapped._pools._clock_ms = lambda: now_ms
+    monkeypatch.setattr("pyredis_cluster.client.transport.clock.monotonic", lambda: now_ms / 1000)
     server.call("CONFIG", "RESETSTAT")
     first_id = await client.client_id()
     now_ms += 29_000

@@ -227,8 +227,9 @@ def test_a_child_leaves_its_parents_event_loop_alone(redis_node: LocalNode) -> N
         runner.run(client.aclose())
 
 
-def test_tasks_of_successive_event_loops_queue_for_a_connection(redis_node: LocalNode) -> None:
-    client = AsyncioClusterClient.from_url(redis_node.url, max_connections=1)
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_tasks_of_successive_event_loops_queue_for_a_connection(redis_node: LocalNode, is_shared: bool) -> None:
+    client = AsyncioClusterClient.from_url(redis_node.url, max_connections=1, auto_pipelining=is_shared)
 
     async def increment() -> int:
         return max(await asyncio.gather(*(client.incr("k") for _ in range(3))))

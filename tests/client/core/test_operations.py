@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.core.effects import Batch, Exchange, Lease, Release, Retain, Sleep
+from pyredis_cluster.client.core.effects import Batch, Confirm, Exchange, Lease, Release, Retain, Sleep
 from pyredis_cluster.client.core.operations import ROUND_REQUESTS_MAX, Operation, Operations
 from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.core.routing import Router
@@ -83,7 +83,7 @@ class FakeCluster:
         elif isinstance(effect, Release):
             self.leases -= 1
         else:
-            assert isinstance(effect, Retain)
+            assert isinstance(effect, Retain | Confirm)
 
     def answer(self, batch: Batch) -> None:
         self.timeouts.append(batch.timeout_ms)
