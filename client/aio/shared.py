@@ -39,7 +39,7 @@ class _Lane:
             return wire
         interval_s = self._options.health_check_interval
         is_check_due = interval_s and clock.monotonic() - wire.multiplexer.progress_ms / 1000 > interval_s
-        return None if is_check_due or wire.is_stale() else wire
+        return None if is_check_due or wire.is_inherited or wire.is_stale() else wire
 
     async def try_exchange(self, batch: Batch, loop: Loop) -> bool:
         """Exchange or fail a batch. Return False if another caller was preparing the connection, and has stopped."""
@@ -108,14 +108,14 @@ class SharedConnections:
         self._backend = backend
         self._by_loop: ProcessLocal[dict[Loop, tuple[int, dict[Address, _Node]]]] = ProcessLocal(dict)
         """Each event loop's thread and nodes."""
+        self._latest: tuple[Loop | None, dict[Address, _Node]] = None, {}
+        """The last result of `_get_nodes`, which saves a call the system call for the process ID."""
 
     def exchange(self, batch: Batch) -> Coroutine[Any, Any, None]:
         """Send a batch, and store its replies or its error in it. Await the result immediately."""
-        loop = self._backend.get_loop()
-        try:
-            wire = self._by_loop.get()[loop][1][batch.address].active.get_ready_wire()
-        except KeyError:
-            wire = None
+        loop, (latest_loop, nodes) = self._backend.get_loop(), self._latest
+        node = nodes.get(batch.address) if loop is latest_loop else None
+        wire = None if node is None else node.active.get_ready_wire()
         return self._connect_and_exchange(batch, loop) if wire is None else wire.exchange(batch, loop)
 
     async def _connect_and_exchange(self, batch: Batch, loop: Loop) -> None:
@@ -170,10 +170,11 @@ class SharedConnections:
         if loop not in by_loop:
             nodes = {}
             for other, (thread, inherited) in by_loop.copy().items():
-                if (other.is_closed() or thread == get_ident()) and by_loop.pop(other, None):
+                if (other.is_closed() or thread == get_ident()) and by_loop.pop(other, None) is not None:
                     for address, node in inherited.items():
                         wires = node.active.take_idle_wire(), node.standby.take_idle_wire()
                         nodes[address] = _Node(self._options, self._backend, wires)
                     break
             by_loop[loop] = get_ident(), nodes
+        self._latest = loop, by_loop[loop][1]
         return by_loop[loop][1]

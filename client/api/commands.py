@@ -46,17 +46,22 @@ class CommandFactory:
         Raises:
             DataError: If an argument has a type that cannot be encoded.
         """
-        name = args[0]
+        name, (encoding, errors) = args[0], self._codec.encoding
         try:
             words, convert = self._names.get(name) or self._parse_name(name)
-            encoded = words + self._codec.encode_all(args[1:])
+            encoded = [*words]
+            for arg in args[1:]:  # This is `Codec.encode_all` without its calls, which every command would pay for.
+                kind = type(arg)
+                encoded.append(
+                    arg if kind is bytes else arg.encode(encoding, errors) if kind is str else self._codec.encode(arg)
+                )
         except TypeError as error:
             raise DataError(str(error)) from None
         options.pop("keys", None)
         if encoded[0] == b"SCAN":  # HSCAN, SSCAN and ZSCAN are routed by their key
             options.setdefault("target_nodes", PRIMARIES)
         if not options:
-            return Command(encoded, self._codec.decode_before(convert))
+            return Command(encoded, self._codec.decode_before(convert) if self._codec.must_decode else convert)
         targets = options.pop("target_nodes", None)
         error_result = options.pop(EMPTY_RESPONSE, RAISE)
         undecoded = options.pop(NEVER_DECODE, None) is not None

@@ -62,16 +62,13 @@ class CommandQueue(MultiSlotCommands, ModuleNamespaces):
         command = self._client.commands.make(args, options)
         if self._is_immediate:
             return self._client.run(self._client.trace(self._state.execute_now(command), command.args[0]))
-        self._add(command)
-        return self
-
-    def _add(self, command: Command) -> None:
         if self._in_transaction:
             try:
                 self._state.check(command.args)
             except ClientError as error:
                 raise to_public_error(error) from None
         self._queue.append(command)
+        return self
 
     def set_response_callback(self, command: str, callback: Callable[..., Any]) -> None:
         """Replace a response callback of the client, which its pipelines share."""

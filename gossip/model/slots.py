@@ -21,15 +21,20 @@ def _table() -> tuple[int, ...]:
     return tuple(table)
 
 
-_CRC16_TABLE = _table()
+# With the CRC in two bytes, every intermediate value is one of Python's cached integers. That halves the time.
+_HIGH_BYTES = tuple(crc >> 8 for crc in _table())
+_LOW_BYTES = tuple(crc & 0xFF for crc in _table())
+_OPENING_BRACE = ord("{")
 
 
 def crc16(data: bytes) -> int:
     """Return the CRC-16/XMODEM of `data`."""
-    crc = 0
+    high = low = 0
     for byte in data:
-        crc = ((crc << 8) & 0xFFFF) ^ _CRC16_TABLE[(crc >> 8) ^ byte]
-    return crc
+        index = high ^ byte
+        high = low ^ _HIGH_BYTES[index]
+        low = _LOW_BYTES[index]
+    return high << 8 | low
 
 
 def hash_tag(key: bytes) -> bytes:
@@ -43,7 +48,7 @@ def hash_tag(key: bytes) -> bytes:
 
 def key_slot(key: bytes) -> int:
     """Return the hash slot of `key`, from 0 to 16383."""
-    return crc16(hash_tag(key)) % SLOT_COUNT
+    return crc16(hash_tag(key) if _OPENING_BRACE in key else key) % SLOT_COUNT
 
 
 @lru_cache(maxsize=1024)
