@@ -303,10 +303,12 @@ def test_added_and_removed_nodes_are_followed() -> None:
 
 @pytest.mark.system
 def test_indexes_are_listed_and_queried_as_the_user(cluster: LocalCluster, api: Api, login_api: Api) -> None:
-    with ClusterClient.from_url(cluster.url) as client:
+    with ClusterClient.from_url(cluster.url, socket_timeout=60) as client:
         for number in range(12):
             client.hset(f"doc:{number}", mapping={"t": "café \x1b", "v": b"\xff" * 8})
-    assert run(api, r'FT.CREATE "i\xff" PREFIX 1 doc: SCHEMA t TEXT SORTABLE') == "OK"
+        # Each node loads its search engine now, which can take longer than the dashboard waits.
+        client.execute_command(*b"FT.CREATE i\xff PREFIX 1 doc: SCHEMA t TEXT SORTABLE".split())
+        client.execute_command("FT.SEARCH", b"i\xff", "*", "TIMEOUT", 60_000)
     request = {"database": 0, "index": r'"i\xff"', "query": "café", "page": 1}
     try:
         page = api.post("search", **request)[1]
