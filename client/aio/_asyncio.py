@@ -44,7 +44,7 @@ class AsyncioBackend(Backend):
         await asyncio.sleep(0)
 
     async def connect(self, host: str, port: int, options: ClientOptions) -> socket.socket | TlsSocket:
-        if isinstance(asyncio.get_running_loop(), BaseProactorEventLoop):
+        if isinstance(self.get_loop(), BaseProactorEventLoop):
             raise RuntimeError(
                 "AsyncioClusterClient cannot use Windows's default event loop: "
                 "run it with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop)"

@@ -91,6 +91,7 @@ class Multiplexer:
     def put_back(self, rest: memoryview, *, is_committed: bool) -> None:
         """Take back the end of a write. With `is_committed`, some of it may have left, and all of it must follow."""
         in_flight, size = self._in_flight, len(rest)
+        # Batches of which no byte was sent return to the queue. One without a payload was abandoned while half sent.
         while not is_committed and in_flight and 0 < len(in_flight[-1][0].payload) <= size:
             batch, waiter = in_flight.pop()
             size -= len(batch.payload)

@@ -1,7 +1,7 @@
 """Non-blocking I/O on one connection. `Wire` moves the bytes, and the drivers wait for readiness.
 
-A wire carries one exchange at a time. Any failure closes it, because its next reply would belong to an old request.
-For the same reason, only the process that opened a wire can use it.
+By itself, a wire carries one exchange at a time. Any failure closes it, because its next reply would belong to an old
+request. For the same reason, only the process that opened a wire can use it.
 """
 
 from __future__ import annotations

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import ssl
 from asyncio.proactor_events import BaseProactorEventLoop
@@ -90,7 +89,7 @@ def test_invalid_url_is_rejected(url: str) -> None:
 
 
 def test_asyncio_client_names_the_event_loop_to_use_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asyncio, "get_running_loop", lambda: Mock(BaseProactorEventLoop))
+    monkeypatch.setattr(AsyncioClusterClient._backend, "get_loop", lambda: Mock(BaseProactorEventLoop))
     with pytest.raises(RuntimeError, match="SelectorEventLoop"):
         AsyncioClusterClient().connect().send(None)
 
