@@ -4,7 +4,7 @@ Three `flock` locks hold all shared state. The kernel releases them when a proce
 
 | File          | Lock                                                                                       |
 | ------------- | ------------------------------------------------------------------------------------------ |
-| users.lock    | Shared by each open `EmbeddedServer`. The server waits to get it exclusively, then exits.  |
+| users.lock    | Shared by each process that uses it.  The server waits to get it exclusively, then exits.  |
 | server.lock   | Exclusive. The opener that gets it starts the server, which inherits it.                   |
 | settings.json | Exclusive. The server takes it once it has loaded the data and the file has its settings.  |
 

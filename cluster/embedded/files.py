@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import stat
 import sys
 import threading
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -20,6 +22,13 @@ SETTINGS = PRIVATE / "settings.json"
 SOCKET = PRIVATE / "redis.sock"
 LOG = PRIVATE / "server.log"
 PREVIOUS_LOG = PRIVATE / "previous.log"
+
+_PLAIN_PATH = re.compile(r"[\w ./-]+")
+"""It has no character with a meaning in a URL, in case an application builds its own."""
+_SOCKET_PATH_BYTES_MAX = 103
+"""The limit of macOS."""
+
+_open_counts = Counter[int]()
 
 FORK_GUARD = threading.RLock()
 """Delays forks by other threads. A child would keep a lock that its parent only meant to hold for a moment."""
@@ -58,10 +67,46 @@ def can_lock(path: Path, *, exclusive: bool) -> bool:
         return try_lock(fd, exclusive=exclusive)
 
 
-def open_for_good(path: Path) -> int:
-    """Return a descriptor other than 0 to 2, which a daemon may have closed, and may be about to redirect."""
-    with open_unshared(path, os.O_RDWR | os.O_CREAT) as fd:
-        return fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 3)
+def open_counted(path: Path) -> int:
+    """Return this process's one descriptor of a file. A process may open a database many times, and never close it."""
+    with open_unshared(path, os.O_RDWR | os.O_CREAT) as probe:
+        fd = next((each for each in _open_counts if _is_same_file(each, probe)), None)
+        if fd is None:  # A daemon may have closed the descriptors 0 to 2, and may be about to redirect them.
+            fd = fcntl.fcntl(probe, fcntl.F_DUPFD_CLOEXEC, 3)
+        _open_counts[fd] += 1
+        return fd
+
+
+def _is_same_file(known: int, probe: int) -> bool:
+    with suppress(OSError):  # A daemon may have closed all its descriptors.
+        return known != probe and os.path.sameopenfile(known, probe)
+    return False
+
+
+def close_counted(fd: int) -> None:
+    """Undo one `open_counted`. The caller holds FORK_GUARD."""
+    _open_counts[fd] -= 1
+    if not _open_counts[fd]:
+        del _open_counts[fd]
+        os.close(fd)  # LOCK_UN would also release its lock for the parent and the children of a fork.
+
+
+def make_socket_path(directory: Path, link: Path) -> str:
+    """Return the socket's own path if clients can use it. Otherwise create or renew `link`, and use that.
+
+    Raises:
+        LaunchError: If the link or its directory cannot be trusted.
+    """
+    path = str(directory / SOCKET)
+    if _PLAIN_PATH.fullmatch(path) and len(os.fsencode(path)) <= _SOCKET_PATH_BYTES_MAX:
+        return path
+    make_owned_directory(link.parent)
+    with suppress(FileExistsError):
+        link.symlink_to(directory / PRIVATE)
+    if not link.samefile(directory / PRIVATE):
+        raise LaunchError(f"{link} does not lead to {directory}. Delete it.")
+    os.utime(link, follow_symlinks=False)  # The cleaners of /tmp go by age.
+    return str(link / SOCKET.name)
 
 
 def require_trusted_path(path: Path) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import sysconfig
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -17,8 +18,8 @@ from .files import LOG, PREVIOUS_LOG
 
 _LOG_TAIL_LINES = 6
 # The server must not be a child of the application, which may wait for all its children or kill them.
-_DETACH = (sys.executable, "-I", "-S", "-c", "import os, sys; os.fork() or os.execv(sys.argv[1], sys.argv[1:])")
-_PROGRAM = (sys.executable, "-P", "-m", "pyredis_cluster.embedded.main")
+_DETACH = ("-I", "-S", "-c", "import os, sys; os.fork() or os.execv(sys.argv[1], sys.argv[1:])")
+_PROGRAM = ("-P", "-m", "pyredis_cluster.embedded.main")
 
 
 def start_server(directory: Path, link: Path, settings: Mapping[str, str], server_lock: int) -> None:
@@ -26,11 +27,25 @@ def start_server(directory: Path, link: Path, settings: Mapping[str, str], serve
     with suppress(FileNotFoundError):
         (directory / LOG).replace(directory / PREVIOUS_LOG)
     (directory / LOG).touch(0o600)
-    argv = [*_DETACH, *_PROGRAM, str(directory), str(link)]
+    python = _find_python()
+    argv = [python, *_DETACH, python, *_PROGRAM, str(directory), str(link)]
     environment = {**os.environ, "PYREDIS_EMBEDDED_SETTINGS": json.dumps(settings)}
+    if python != sys.executable:  # The embedding program has its own options for where packages are.
+        environment["PYTHONPATH"] = os.pathsep.join(filter(os.path.isabs, sys.path))
     with suppress(psutil.NoSuchProcess):  # The application has already reaped the child.
         child = processes.spawn(argv, directory / LOG, environment, stdin=server_lock)
         processes.wait_until_gone([child], processes.STOP_TIMEOUT_S)
+
+
+def _find_python() -> str:
+    """Return the interpreter, or raise LaunchError. If a program such as uWSGI embeds it, `sys.executable` is that."""
+    if Path(sys.executable or "").name.lower().startswith("python"):
+        return sys.executable
+    name = f"python{sysconfig.get_python_version()}"
+    for prefix in (sys.exec_prefix, sys.base_exec_prefix):
+        if os.access(path := Path(prefix, "bin", name), os.X_OK):
+            return str(path)
+    raise LaunchError(f"cannot find {name} in {sys.exec_prefix}/bin to run the server. Set sys.executable to its path.")
 
 
 def explain_failure(directory: Path) -> LaunchError:

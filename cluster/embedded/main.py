@@ -22,19 +22,20 @@ from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 
 from ..errors import LaunchError
-from .files import AOF, SETTINGS, USERS_LOCK
+from .files import AOF, SETTINGS, USERS_LOCK, make_socket_path
 from .settings import FIXED, RESERVED, RESERVED_REASON, normalize, read_stored
 
 EXIT_TIMEOUT_S = 20
 """After this long, a server without users is killed. A script may be keeping it from shutting down."""
+LINK_RENEWAL_S = 1.0
 
 
 def main(directory: str, link: str) -> None:
     """Serve a directory, with the settings in the environment. `link` is the short alias that users may create."""
     os.umask(0o077)
-    # The opener's blocked and ignored signals are inherited.
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    for number in (signal.SIGALRM, signal.SIGCHLD):
+    # systemd signals all processes of a service at once, but the application may still have writes to finish.
+    signal.pthread_sigmask(signal.SIG_SETMASK, (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT))
+    for number in (signal.SIGALRM, signal.SIGCHLD):  # The opener may have ignored them.
         signal.signal(number, signal.SIG_DFL)
     config = Config()
     try:
@@ -83,11 +84,24 @@ def _record_clean_exit(node: DataNode) -> None:
 
 
 def _exit_after_last_user(users: int, link: str) -> None:
+    is_unused = threading.Event()
+    keeper = threading.Thread(target=_keep_link, args=(Path(link), is_unused), daemon=True)
+    keeper.start()
     fcntl.flock(users, fcntl.LOCK_EX)
-    with suppress(OSError):
-        os.unlink(link)
     signal.alarm(EXIT_TIMEOUT_S)
-    os.kill(os.getpid(), signal.SIGTERM)
+    is_unused.set()
+    keeper.join()
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+    signal.raise_signal(signal.SIGTERM)
+
+
+def _keep_link(link: Path, is_unused: threading.Event) -> None:
+    """Restore the socket's link whenever /tmp has been cleaned up, and remove it at the end."""
+    while not is_unused.wait(LINK_RENEWAL_S):
+        with suppress(LaunchError, OSError):  # The next opener reports it.
+            make_socket_path(Path.cwd(), link)
+    with suppress(OSError):
+        link.unlink()
 
 
 if __name__ == "__main__":

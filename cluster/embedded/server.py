@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import socket
 import time
 import zlib
@@ -12,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Self
+from urllib.parse import quote
 
 from .._util.closeable import Closeable
 from ..errors import LaunchError
@@ -20,8 +20,6 @@ from . import files
 LOAD_TIMEOUT_S = 3600.0
 RESPONSE_TIMEOUT_S = 60.0
 _POLL_S = 0.005
-_USABLE_SOCKET_PATH = re.compile(r"[\w./-]{1,103}", re.ASCII)
-"""It fits in a socket address on macOS, and in a URL without quoting."""
 
 
 class EmbeddedServer(Closeable):
@@ -65,7 +63,7 @@ class EmbeddedServer(Closeable):
             if isinstance(error, OSError):
                 raise LaunchError(f"cannot open {self.directory}: {error}") from error
             raise
-        self.url = f"unix://{self.socket_path}"
+        self.url = f"unix://{quote(self.socket_path)}"
 
     def _has_stored(self, settings: Mapping[str, str]) -> bool:
         """Return whether the directory has these settings in the same spelling, so that they need no parsing."""
@@ -79,7 +77,7 @@ class EmbeddedServer(Closeable):
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         files.secure_directory(self.directory)
         files.make_owned_directory(self.directory / files.PRIVATE)
-        self._users_lock = files.open_for_good(self.directory / files.USERS_LOCK)
+        self._users_lock = files.open_counted(self.directory / files.USERS_LOCK)
         for _ in self._poll("exit"):
             if files.try_lock(self._users_lock, exclusive=False):
                 break
@@ -90,7 +88,7 @@ class EmbeddedServer(Closeable):
         # A server that has just been killed may still have its locks.
         for _ in self._poll(f"listen on {files.SOCKET}"):
             self._wait_until_loaded(settings, link)
-            self.socket_path = self._make_socket_path(link)
+            self.socket_path = files.make_socket_path(self.directory, link)
             if self._is_responding():
                 break
 
@@ -109,17 +107,6 @@ class EmbeddedServer(Closeable):
                         raise explain_failure(self.directory)
                     start_server(self.directory, link, settings, server_lock)
                     has_started = True
-
-    def _make_socket_path(self, link: Path) -> str:
-        """Return the socket's own path if clients can use it, and otherwise one through `link`."""
-        if _USABLE_SOCKET_PATH.fullmatch(path := str(self.directory / files.SOCKET)):
-            return path
-        files.make_owned_directory(link.parent)
-        with suppress(FileExistsError):
-            link.symlink_to(self.directory / files.PRIVATE)
-        if not link.samefile(self.directory / files.PRIVATE):
-            raise LaunchError(f"{link} does not lead to {self.directory}. Delete it.")
-        return str(link / files.SOCKET.name)
 
     def _is_responding(self) -> bool:
         with socket.socket(socket.AF_UNIX) as sock, suppress(ConnectionError, FileNotFoundError, BlockingIOError):
@@ -155,7 +142,7 @@ class EmbeddedServer(Closeable):
         with files.FORK_GUARD:
             fd, self._users_lock = self._users_lock, None
             if fd is not None:
-                os.close(fd)  # LOCK_UN would also release it for the parent and the children of a fork.
+                files.close_counted(fd)
         return fd is not None
 
     def _has_users(self) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import psutil
@@ -88,7 +89,9 @@ for pause_s in (0, 0.001, 0.005, 0.02, 0.1):
 def test_threads_and_pickles_share_one_server_until_the_last_close(tmp_path: Path) -> None:
     with ThreadPoolExecutor(6) as pool:
         servers = [*pool.map(EmbeddedServer, [tmp_path] * 6)]
+        descriptors = psutil.Process().num_fds()
         with pickle.loads(pickle.dumps(servers[0])) as last:
+            assert psutil.Process().num_fds() <= descriptors  # The tasks of a process pool never close their copies.
             pids = {*map(pid_of, servers)}
             [*pool.map(EmbeddedServer.close, servers * 2)]
             assert pids == {pid_of(last)}
@@ -162,7 +165,29 @@ def test_any_path_has_one_url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, n
         with EmbeddedServer("alias") as second:
             assert second.url == first.url
             assert call(second, "INCR", "n") == 1
+        Path(first.socket_path).parent.unlink()
+        wait_until(Path(first.socket_path).exists, "the server restores the link")
     assert not Path(first.socket_path).parent.is_symlink()
+
+
+def test_short_path_with_a_space_needs_no_link() -> None:
+    with TemporaryDirectory(" é", dir="/tmp") as directory, EmbeddedServer(directory) as server:
+        assert Path(server.socket_path).is_relative_to(server.directory)
+        assert call(server, "INCR", "n") == 1
+
+
+def test_server_outlasts_the_signal_that_stops_its_service(tmp_path: Path) -> None:
+    with EmbeddedServer(tmp_path) as server:
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT):
+            os.kill(pid_of(server), number)
+            assert call(server, "BLPOP", "nothing", 0.2) is None
+    assert "ready to exit" in (tmp_path / files.LOG).read_text()
+
+
+@pytest.mark.parametrize("executable", ["/usr/bin/uwsgi", ""])
+def test_server_starts_from_a_program_that_embeds_python(tmp_path: Path, executable: str) -> None:
+    with program(f"sys.executable = {executable!r}\nwith EmbeddedServer('.') as it: incr(it)", tmp_path) as host:
+        assert host.stdout.read() == "1\n"
 
 
 def test_planted_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
