@@ -98,6 +98,40 @@ def test_explicit_changes(travel, redis_node, redis_client):
         clock.move_to(START + timedelta(seconds=55))
         assert int(redis_node.call("TIME")[0]) == 10**9 + 65
 
+def test_worker_threads(travel, redis_client):
+    from concurrent.futures import ThreadPoolExecutor
+    steps = [*range(1, 150)]
+
+    def work():
+        while steps:
+            redis_client.ping()
+
+    with travel(START, tick=False) as clock, ThreadPoolExecutor() as pool:
+        redis_client.set("a", 1, ex=1000)
+        workers = [pool.submit(work) for _ in range(3)]
+        errors = []
+        while steps:
+            clock.move_to(START + timedelta(seconds=(step := steps.pop(0))))
+            errors.append(redis_client.pttl("a") - (1000 - step) * 1000)
+    assert not any(errors + [worker.result() for worker in workers])
+
+def test_auto_tick(travel, redis_node):
+    from pyredis_cluster import ClusterClient  # redis-py reads the mocked clock itself.
+    with ClusterClient(redis_node.url) as client, freezegun.freeze_time(START, auto_tick_seconds=10):
+        client.set("a", 1, ex=1000)
+        assert client.pttl("a") == 1_000_000
+        time.time()
+        assert client.pttl("a") == 990_000
+
+@pytest.mark.anyio
+async def test_bundled_clients(travel, redis_node):
+    from pyredis_cluster import AsyncioClusterClient, ClusterClient
+    async with AsyncioClusterClient(redis_node.url) as tasks:
+        with ClusterClient(redis_node.url) as threads, travel(START, tick=False) as clock:
+            threads.set("a", 1, ex=1000)
+            clock.move_to(START + timedelta(seconds=900))
+            assert await tasks.pttl("a") == 100_000
+
 def test_ordinary_mock(travel, redis_client):
     from unittest.mock import patch
     with patch("time.time"):
