@@ -17,6 +17,7 @@ from redis.commands.core import PubSubCommands  # older redis-py versions omit i
 from redis.exceptions import WatchError
 
 from ..api.base import ClientCore
+from ..api.locks import plan_pauses_s
 from ..api.pipeline import CommandQueue
 from ..api.pubsub import SubscriberCore
 from ..api.scripts import AsyncScript
@@ -369,17 +370,11 @@ class AsyncLock(Lock):
     ) -> bool:
         """Try to acquire the lock and return whether that succeeded. Times are in seconds."""
         client: Any = self.redis
-        backend, clock_ms = client._backend, client._clock_ms
         encoded_token = uuid.uuid1().hex.encode() if token is None else client.get_encoder().encode(token)
-        may_wait = self.blocking if blocking is None else blocking
-        limit_s = self.blocking_timeout if blocking_timeout is None else blocking_timeout
-        pause_ms = (self.sleep if sleep is None else sleep) * 1000
-        started_ms = clock_ms()
+        pauses_s = plan_pauses_s(self, sleep=sleep, blocking=blocking, timeout=blocking_timeout)
         while not await self.do_acquire(encoded_token):
-            if not may_wait:
+            if (pause_s := next(pauses_s, None)) is None:
                 return False
-            if limit_s is not None and clock_ms() + pause_ms > started_ms + limit_s * 1000:
-                return False
-            await backend.sleep(pause_ms)
+            await client._backend.sleep(pause_s * 1000)
         self.local.token = encoded_token
         return True

@@ -8,8 +8,9 @@ import time
 from collections.abc import Callable, Coroutine, Hashable
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
-from typing import Any
+from functools import cache, partial
+from math import inf
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from ..transport.socket_stream import WATCHDOG, Address, Watchdog
@@ -17,6 +18,9 @@ from .breaker import Breaker
 from .effects import CallBlocking, Effect, Operation, Request, Sleep, T
 from .errors import OverloadedError
 from .sender import Sender
+
+if TYPE_CHECKING:
+    from ..aio.backend import Backend
 
 RUNNING_MAX = 64
 """The most requests for one node that a recipe gives an async client at a time. A burst would use up its timeouts."""
@@ -77,6 +81,7 @@ class AsyncDriver:
     def __init__(self, sender: Sender) -> None:
         self._sender = sender
         self._semaphores: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
+        _load_backend(asyncio)  # The import would count against the timeout of the first request.
 
     async def run(self, operation: Operation[T]) -> T:
         """Run an operation and return its result."""
@@ -97,7 +102,7 @@ class AsyncDriver:
         if isinstance(effect, Request):
             return await self._send(effect)
         if isinstance(effect, Sleep):
-            return await _current_library().sleep(effect.duration_s)
+            return await _load_backend(_current_library()).sleep(effect.duration_s * 1000)
         if isinstance(effect, CallBlocking):
             library = _current_library()
             return await (asyncio.to_thread if library is asyncio else library.to_thread.run_sync)(effect.function)
@@ -144,17 +149,18 @@ class AsyncDriver:
             return await self.run(self._sender.send(request))
 
     async def _undo(self, request: Request, task: _DetachedTask) -> None:
-        await task.done.wait()
+        await task.wait(inf)
         if request.undo and not isinstance(task.outcome, Exception):
             await self._send_in_turn(Request(request.undo, request.key))
 
 
 class _DetachedTask:
-    """A task that outlives its creator. Once it is `done`, `outcome` is its result or its exception."""
+    """A task that outlives its creator. Once it is done, `outcome` is its result or its exception."""
 
     def __init__(self, function: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         library = _current_library()
-        self.done = library.Event()
+        self._is_done = False
+        self._wakeups = _load_backend(library).create_semaphore(0)
         self.outcome: Any = OverloadedError("The request was cancelled")
         if library is asyncio:
             _tasks.add(task := asyncio.create_task(self._run(function)))
@@ -163,15 +169,10 @@ class _DetachedTask:
             library.lowlevel.spawn_system_task(self._run, function, context=copy_context())
 
     async def wait(self, timeout_s: float) -> bool:
-        """Return whether the task is done within a time limit."""
-        if (library := _current_library()) is asyncio:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await self.done.wait()
-        else:
-            with library.move_on_after(timeout_s):
-                await self.done.wait()
-        return bool(self.done.is_set())
+        """Return whether the task is done within a time limit. One task at a time may wait."""
+        if not self._is_done:
+            await self._wakeups.take(timeout_s * 1000)
+        return self._is_done
 
     async def _run(self, function: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         try:
@@ -179,11 +180,24 @@ class _DetachedTask:
         except Exception as error:
             self.outcome = error
         finally:
-            self.done.set()
+            self._is_done = True
+            self._wakeups.put(True)
+
+
+@cache
+def _load_backend(library: Any) -> Backend:
+    """Return the clients' ways of waiting, whose timeouts also expire while a test freezes time."""
+    if library is asyncio:
+        from ..aio._asyncio import AsyncioBackend
+
+        return AsyncioBackend()
+    from ..aio._trio import TrioBackend
+
+    return TrioBackend()
 
 
 def _current_library() -> Any:
-    """Return the module `asyncio` or `trio`. Both have `sleep`, `Event` and `Semaphore`."""
+    """Return the module `asyncio` or `trio`. Both have a `Semaphore`."""
     with suppress(RuntimeError):  # no asyncio event loop is running
         if asyncio.current_task():
             return asyncio

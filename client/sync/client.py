@@ -23,6 +23,7 @@ from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
 from ..transport.socket_stream import WATCHDOG
+from .lock import BlockingLock
 from .pool import BlockingPools, exchange_together, listen
 from .pubsub import PubSub
 
@@ -157,7 +158,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         sleep: float = 0.1,
         blocking: bool = True,
         blocking_timeout: float | None = None,
-        lock_class: type[Lock] = Lock,
+        lock_class: type[Lock] = BlockingLock,
         thread_local: bool = True,
         **options: Any,
     ) -> Lock:

@@ -15,6 +15,7 @@ from unittest.mock import patch
 import pytest
 import redis
 from pyredis_cluster import AsyncioClusterClient, AsyncioRingClient, RingClient, TrioRingClient
+from pyredis_cluster.recipes import FixedWindow
 
 from tests.support.clients import CLIENTS, Awaited, Driver
 from tests.support.processes import Processes, ServerProcess
@@ -93,6 +94,20 @@ async def test_get_message_times_out_under_a_frozen_clock(driver: Driver, server
     with frozen_clocks():
         await messages.subscribe("news")
         assert await messages.get_message(timeout=0.2) is None
+
+
+async def test_lock_times_out_under_a_frozen_clock(driver: Driver, server: ServerProcess) -> None:
+    client = driver.client(startup_nodes=[(HOST, server.port)], **PATIENT)
+    await client.set("lock", "taken")
+    with frozen_clocks():
+        assert not await driver.call(client.wrapped.lock("lock", blocking_timeout=0.3).acquire)
+
+
+@pytest.mark.parametrize("driver", ["asyncio", "trio"], indirect=True)
+async def test_async_recipe_gives_up_under_a_frozen_clock(driver: Driver) -> None:
+    with socket.create_server((HOST, 0)) as silent, frozen_clocks():
+        client = driver.client(startup_nodes=[silent.getsockname()], socket_timeout=None, socket_connect_timeout=None)
+        assert await driver.call(FixedWindow(client.wrapped, limit=1, period=1, on_outage="open").hit, "key")
 
 
 async def test_second_address_of_a_name_is_tried_if_the_first_is_silent(driver: Driver, server: ServerProcess) -> None:
