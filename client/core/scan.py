@@ -6,29 +6,28 @@ that the node had at every page. Further passes follow the other slots to their 
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import reduce
+from operator import or_
 from typing import Any, Final
 
 from pyredis_cluster.gossip.model.slot_set import ALL_SLOTS, mask_of, range_mask, slots_of
 
-from ..protocol.errors import ClientError, ResponseError, TryAgainError
+from ..protocol.errors import ClientError, ResponseError, TryAgainError, reply_error
 from ..protocol.resp import Argument, encode_command, encode_commands, to_bytes
 from ..transport.socket_stream import Address, Wire
 from .effects import Sleep
 from .operations import Operation, Operations
 from .routing import Deployment, Next, Nodes, Request, Router, last_reply
-from .slot_map import as_text, parse_slots
-
-logger = logging.getLogger("pyredis_cluster")
+from .slot_map import as_text
 
 DEFAULT_COUNT: Final = 1000
 """With the server's default of 10, the list of slots would cost more than the keys."""
 _INFO: Final = (b"INFO", b"server")
-_EXACT_QUERIES: Final = ((b"CLUSTER", b"NODES"), (b"CLUSTER", b"INFO"))
-_BASIC_QUERIES: Final = ((b"CLUSTER", b"SLOTS"),)
+_SLOT_QUERIES: Final = ((b"CLUSTER", b"NODES"), (b"CLUSTER", b"INFO"))
+"""CLUSTER SLOTS would show neither a half-moved slot nor a primary that has lost its data."""
 
 
 def scan_options(match: Argument | None, count: int | None, type_name: str | None) -> list[Argument]:
@@ -90,19 +89,17 @@ class ScanState:
             return []
         current = self._pass = self._pass or self._begin_pass(self._pending)
         request = yield from self._fetch(current)
-        if self._slot_queries is _EXACT_QUERIES and isinstance(error := last_reply(request.details[:2]), ResponseError):
-            logger.warning("scan_iter cannot notice a half-migrated slot, or a primary that has lost data: %s", error)
-            self._slot_queries = _BASIC_QUERIES
-            return []
         if not (yield from self._is_same_process(current, request)):
             current.parts = 0
-        own, assigned = self._read_slots(request) if self._slot_queries else (1 << current.route, ALL_SLOTS)
+        own = _read_own_slots(request.details) if self._slot_queries else 1 << current.route
         current.parts &= own
         current.cursor, current.wire = to_bytes(request.reply[0]), request.wire
         if not current.parts:
             self._pass = None
             yield from self._back_off()
-            if own:  # Without full coverage, a slot may have no node. A working node and a new map must agree on that.
+            # Without full coverage, a slot may have no node. A working node and a new map must agree on that.
+            if own and self._slot_queries:
+                assigned = reduce(or_, map(_parse_slots, as_text(request.details[0]).splitlines()))
                 shards = self._router.slots.shards
                 self._pending &= assigned | mask_of(slot for slot, shard in enumerate(shards) if shard is not None)
             return []
@@ -119,7 +116,7 @@ class ScanState:
             return (1 << len(self._targets)) - 1
         if self._router.deployment is not Deployment.CLUSTER:
             return mask_of(slots.one_slot_of_each_shard())
-        self._slot_queries = _EXACT_QUERIES
+        self._slot_queries = _SLOT_QUERIES
         return ALL_SLOTS  # The slot map may be from a node that is still joining.
 
     def _begin_pass(self, pending: int) -> _Pass:
@@ -156,19 +153,6 @@ class ScanState:
         yield from self._operations.run([info])
         return current.run_id != "" and current.run_id == _parse_run_id(info.reply)
 
-    def _read_slots(self, request: _PageRequest) -> tuple[int, int]:
-        """Return the slots of which the node has all keys, and those that it knows to have any owner."""
-        reply, node = request.details[0], request.target
-        assert node is not None
-        if isinstance(reply, ResponseError):
-            raise reply
-        if self._slot_queries is _BASIC_QUERIES:
-            ranges = parse_slots(reply, node, self._router.options.address_remap)
-            masks = [(shard.primary == node, range_mask(first, last)) for first, last, shard in ranges]
-            return sum(mask for is_own, mask in masks if is_own), sum(mask for _, mask in masks)
-        # A primary that has restarted empty lists its slots until a replica has taken them over.
-        return (0, ALL_SLOTS) if "cluster_state:fail" in as_text(request.details[1]) else _parse_nodes(as_text(reply))
-
     def _back_off(self) -> Operation[None]:
         """Wait after a pass that has covered nothing. The time that the caller takes between pages does not count."""
         self._futile_passes += 1
@@ -185,13 +169,22 @@ def _parse_run_id(info: Any) -> str:
     return found[1] if found else ""
 
 
-def _parse_nodes(text: str) -> tuple[int, int]:
-    """Return the slots of `myself` in CLUSTER NODES, except those that it migrates key by key, and all nodes' slots."""
-    own = assigned = 0
-    for flags, slots in re.findall(r"(?m)^\S+ \S+ (\S+)(?: \S+){5}(.*)", text):
-        ranges = re.findall(r" (\d+)(?:-(\d+))?", slots)
-        mask = sum(range_mask(int(first), int(last or first)) for first, last in ranges)
-        assigned |= mask
-        if "myself" in flags:
-            own = mask & ~mask_of(map(int, re.findall(r"\[(\d+)->-", slots)))
-    return own, assigned
+def _read_own_slots(replies: list[Any]) -> int:
+    """Return the slots of which a node has all keys, given its replies to `_SLOT_QUERIES`."""
+    if isinstance(info := last_reply(replies[:2]), ResponseError):
+        raise reply_error(
+            f"{info.message}. scan_iter needs CLUSTER NODES and CLUSTER INFO to follow slots that move: "
+            "allow them, or pass target_nodes='primaries' to scan without that guarantee"
+        )
+    # A primary that has restarted empty lists its slots until a replica has taken them over.
+    if "cluster_state:fail" in as_text(info):
+        return 0
+    before, flag, after = as_text(replies[0]).partition(" myself,")
+    line = before.rpartition("\n")[2] + flag + after.partition("\n")[0]
+    return _parse_slots(line) & ~mask_of(map(int, re.findall(r"\[(\d+)->-", line)))
+
+
+def _parse_slots(line: str) -> int:
+    """Return the slots in a line of CLUSTER NODES."""
+    ranges = (word.partition("-") for word in line.split()[8:] if not word.startswith("["))
+    return sum(range_mask(int(first), int(last or first)) for first, _, last in ranges)

@@ -102,7 +102,7 @@ def test_scan_raises_while_a_slot_stays_half_moved(world: World) -> None:
         list(client.scan_iter())
 
 
-@pytest.mark.parametrize("rules", ["+@all", "+@all -info -cluster|nodes"])
+@pytest.mark.parametrize("rules", ["+@all", "+@all -info"])
 @simulated(topology="cluster", shards=2, replicas=0)
 def test_scan_follows_slots_to_a_node_that_it_has_finished(world: World, rules: str) -> None:
     first, second = world.nodes
@@ -113,6 +113,17 @@ def test_scan_follows_slots_to_a_node_that_it_has_finished(world: World, rules: 
     second.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 8192, 15000, "NODE", first.core.myself.id)
     world.scheduler.sleep(2)
     assert {key.encode() for key in (*found, *scan)} == {*KEYS}
+
+
+@pytest.mark.parametrize("rule", ["-cluster|nodes", "-cluster|info"])
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_scan_raises_if_it_may_not_check_the_slots(world: World, rule: str) -> None:
+    for node in world.nodes:
+        node.call("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", rule)
+    client = connect(world, username="app", password="secret")
+    with pytest.raises(redis.exceptions.NoPermissionError, match="target_nodes"):
+        next(client.scan_iter())
+    assert {*client.scan_iter(target_nodes="primaries")} == {*KEYS}
 
 
 @pytest.mark.parametrize("restarts", [False, True])
