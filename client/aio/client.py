@@ -5,8 +5,6 @@ from __future__ import annotations
 import inspect
 import uuid
 from collections.abc import AsyncIterator, Callable, Coroutine
-from dataclasses import dataclass
-from math import inf
 from types import TracebackType
 from typing import Any, ClassVar, Literal, Self, TypeVar
 
@@ -37,12 +35,10 @@ from ..core.effects import (
     Wakeup,
 )
 from ..core.operations import Operation
-from ..core.pubsub_state import Message
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..protocol.resp import Argument
-from ..transport.process_local import ProcessLocal
-from .backend import Backend, Semaphore
+from .backend import Backend
 from .pool import TaskPools
 from .shared import SharedConnections
 from .wire import listen
@@ -264,14 +260,6 @@ class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  #
         await self.reset()
 
 
-@dataclass
-class _Turns:
-    """A subscriber's operations queue for `in_use`. `reader` makes the task that waits for messages queue again."""
-
-    in_use: Semaphore
-    reader: Wakeup | None = None
-
-
 class AsyncPubSub(SubscriberCore):
     """A subscriber, created by `AsyncClusterClient.pubsub`. Leaving an `async with` block closes it.
 
@@ -281,45 +269,16 @@ class AsyncPubSub(SubscriberCore):
 
     _client: AsyncClusterClient
 
-    def __init__(
-        self, client: AsyncClusterClient, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False
-    ) -> None:
-        super().__init__(client, node, ignore_subscribe_messages=ignore_subscribe_messages)
-        self._turns = ProcessLocal(lambda: _Turns(client._backend.create_semaphore(1)))
-
     async def _run(self, operation: Operation[Any]) -> Any:
-        await self._client._backend.checkpoint()
-        if reader := self._turns.get().reader:
-            reader.set()
-        return await self._run_alone(operation)
-
-    async def _run_alone(self, operation: Operation[T]) -> T:
-        in_use = self._turns.get().in_use
-        permit = await in_use.take(inf)
-        try:
-            return await self._client.run(operation)
-        finally:
-            in_use.put(permit)
-
-    async def _read(self, until_ms: float, skip_confirmations: bool) -> Message | None:
         # Check for cancellation before taking a message, which would otherwise be lost.
         await self._client._backend.checkpoint()
-        if (turns := self._turns.get()).reader:
-            raise to_public_error(ClientError("another task is waiting for a message of this subscription"))
-        try:
-            while True:
-                wakeup = turns.reader = Wakeup()
-                message = await self._run_alone(self._next(until_ms, wakeup, skip_confirmations=skip_confirmations))
-                if message is not None or not wakeup.is_set or self._deadline_ms(0) >= until_ms:
-                    return message
-        finally:
-            turns.reader = None
+        return await self._client.run(operation)
 
     async def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
     ) -> dict[str, Any] | None:
         """Wait for the next message. See `PubSub.get_message`. Handlers may be async."""
-        message = await self._read(self._deadline_ms(timeout), ignore_subscribe_messages)
+        message = await self._run(self._read(timeout, Wakeup(), skip_confirmations=ignore_subscribe_messages))
         if message is None:
             return None
         if (handler := self._handler_of(message)) is None:
@@ -340,7 +299,7 @@ class AsyncPubSub(SubscriberCore):
 
     async def aclose(self) -> None:
         """Close the subscriber. In another task, `listen` ends and `get_message` returns None."""
-        self._listener.closed = True
+        self._listener.close()
         for connection in self._listener.connections():
             connection.wire.close()
         await self._client._backend.checkpoint()

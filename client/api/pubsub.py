@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -65,8 +66,11 @@ class SubscriberCore:
         return bool(self._listener.state.groups) and not self._listener.closed
 
     def _run(self, operation: Operation[Any]) -> Any:
-        """Run an operation, while a caller that waits for messages pauses. Return its result or an awaitable of it."""
+        """Run an operation of the listener, and return its result or an awaitable of it."""
         raise NotImplementedError
+
+    def _open_wakeup(self) -> AbstractContextManager[Wakeup]:
+        return nullcontext(Wakeup())
 
     def subscribe(self, *channels: Argument, **handlers: Handler) -> Any:
         """Subscribe to channels and wait for the confirmation.
@@ -92,7 +96,11 @@ class SubscriberCore:
         for topic in self._topics(prefix, names):
             self._handlers.pop(topic, None)
         self._handlers.update(zip(self._topics(prefix, handlers), handlers.values(), strict=True))
-        return self._run(self._listener.subscribe(self._topics(prefix, [*names, *handlers])))
+        return self._run(self._add_topics(self._topics(prefix, [*names, *handlers])))
+
+    def _add_topics(self, topics: list[Topic]) -> Operation[None]:
+        with self._open_wakeup() as wakeup:
+            yield from self._listener.subscribe(topics, wakeup)
 
     def _topics(self, prefix: bytes, names: Iterable[Argument]) -> list[Topic]:
         return to_topics(prefix, self._client.codec.encode_all(names))
@@ -109,12 +117,10 @@ class SubscriberCore:
         """Unsubscribe from the given shard channels, or from all shard channels if none is given."""
         return self._run(self._listener.unsubscribe(self._topics(SHARD_CHANNEL, channels), SHARD_CHANNEL))
 
-    def _deadline_ms(self, timeout_s: float | None) -> float:
-        return inf if timeout_s is None else self._client.operations.clock_ms() + timeout_s * 1000
-
-    def _next(self, until_ms: float, wakeup: Wakeup, *, skip_confirmations: bool) -> Operation[Message | None]:
-        """Return the next message, or None on timeout or once `wakeup` is set."""
+    def _read(self, timeout_s: float | None, wakeup: Wakeup, *, skip_confirmations: bool) -> Operation[Message | None]:
+        """Return the next message, or None on timeout."""
         clock_ms = self._client.operations.clock_ms
+        until_ms = inf if timeout_s is None else clock_ms() + timeout_s * 1000
         while True:
             message = yield from self._listener.next_message(max(until_ms - clock_ms(), 0.0), wakeup)
             if message is None or not skip_confirmations or message.kind in _PREFIXES:

@@ -117,11 +117,9 @@ class Wakeup:
     """Lets another task end a `Listen` early. The driver waits inside `calling`."""
 
     def __init__(self) -> None:
-        self.is_set = False
         self._callback: Callable[[], object] | None = None
 
     def set(self) -> None:
-        self.is_set = True
         if self._callback:
             self._callback()
 

@@ -67,6 +67,7 @@ class Group:
     request: Request | None = None
     since_ms: float = 0.0
     retry_at_ms: float = 0.0
+    is_connecting: bool = False
 
 
 class NodeConnection:
@@ -75,21 +76,28 @@ class NodeConnection:
     The node must send something by `due_ms`. None means that the timeout starts with the next wait.
     """
 
-    __slots__ = ("due_ms", "groups", "pending", "push")
+    __slots__ = ("due_ms", "groups", "pending", "push", "unsent")
 
     def __init__(self, push: PushConnection) -> None:
         self.push = push
         self.due_ms: float | None = None
-        self.groups: set[Group] = set()
+        self.groups: dict[Group, None] = {}
         self.pending: deque[tuple[bytes, deque[Topic]]] = deque()
+        self.unsent = b""
+        """Commands that `push` does not have yet, because another thread may be sending from its buffer."""
 
     def send_command(self, command: bytes, topics: Iterable[Topic] = ()) -> None:
         """Queue a command. The node sends one reply per topic."""
         if not self.pending:
             self.due_ms = None
         named = deque(topics)
-        self.push.outgoing += encode_command([command, *[name for _, name in named]])
+        self.unsent += encode_command([command, *[name for _, name in named]])
         self.pending.append((command, named))
+
+    def prepare_push(self) -> PushConnection:
+        """Pass the queued commands to the push connection, and return it."""
+        self.push.outgoing, self.unsent = self.push.outgoing + self.unsent, b""
+        return self.push
 
     def consume_reply(self, command: bytes, topic: Topic) -> bool:
         """Consume a reply if it is the next one expected, and return whether it was."""
@@ -149,7 +157,7 @@ class SubscriptionState:
         new = []
         by_connection: dict[NodeConnection, list[Topic]] = {}
         for topic in topics:
-            slot = _slot_of(topic)
+            slot = slot_of(topic)
             group = self.groups.get(slot)
             if group is None:
                 group = self.groups[slot] = Group(slot)
@@ -176,7 +184,7 @@ class SubscriptionState:
                 del self.groups[group.slot]
                 self.unassigned.pop(group, None)
                 if group.connection is not None:
-                    group.connection.groups.discard(group)
+                    group.connection.groups.pop(group, None)
         for connection, dropped in by_connection.items():
             self._command(connection, b"UNSUBSCRIBE", dropped)
 
@@ -190,7 +198,7 @@ class SubscriptionState:
 
     def group_of(self, topic: Topic) -> Group | None:
         """Return the group that a topic belongs in, if it exists."""
-        return self.groups.get(_slot_of(topic))
+        return self.groups.get(slot_of(topic))
 
     def _status_of(self, topic: Topic) -> Status | None:
         group = self.group_of(topic)
@@ -202,13 +210,18 @@ class SubscriptionState:
         """Subscribe a whole group on a connection."""
         self.unassigned.pop(group, None)
         group.connection = connection
-        connection.groups.add(group)
+        connection.groups[group] = None
         self._command(connection, b"SUBSCRIBE", group.topics)
+
+    def ask_separately(self, connection: NodeConnection, topics: Iterable[Topic]) -> None:
+        """Subscribe with one command per topic, to learn which of them the node rejects."""
+        for topic in topics:
+            self._command(connection, b"SUBSCRIBE", [topic])
 
     def detach(self, group: Group) -> None:
         """Detach a group from its connection and mark its confirmed topics as lost."""
         if group.connection is not None:
-            group.connection.groups.discard(group)
+            group.connection.groups.pop(group, None)
             group.connection = None
         self.unassigned[group] = None
         for topic, status in group.topics.items():
@@ -227,7 +240,7 @@ class SubscriptionState:
         """Send one command per kind of topic and slot, because a node rejects shard channels that span slots."""
         together: dict[tuple[bytes, int | None], list[Topic]] = {}
         for topic in topics:
-            together.setdefault((topic[0], _slot_of(topic)), []).append(topic)
+            together.setdefault((topic[0], slot_of(topic)), []).append(topic)
         for (prefix, _), named in together.items():
             for start in range(0, len(named), COMMAND_TOPICS_MAX):
                 connection.send_command(prefix.upper() + command, named[start : start + COMMAND_TOPICS_MAX])
@@ -310,5 +323,6 @@ def to_topics(prefix: bytes, names: Iterable[Argument]) -> list[Topic]:
     return [(prefix, to_bytes(name)) for name in names]
 
 
-def _slot_of(topic: Topic) -> int | None:
+def slot_of(topic: Topic) -> int | None:
+    """Return the key of a topic's group."""
     return key_slot(topic[1]) if topic[0] == SHARD_CHANNEL else None

@@ -120,7 +120,6 @@ class SocketWakeup(Wakeup):
         self._writer.setblocking(False)
 
     def set(self) -> None:
-        super().set()
         with suppress(OSError):  # It is full, or closed.
             self._writer.send(b"\0")
 

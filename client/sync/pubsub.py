@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import partial
 from threading import Lock, local
 from types import TracebackType
 from typing import Any, NoReturn, Self, TypeVar
@@ -16,17 +15,12 @@ from ..api.base import ClientCore
 from ..api.pubsub import SubscriberCore
 from ..core.locking import call_locked
 from ..core.operations import Operation
-from ..core.pubsub_state import Message
 from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..transport.process_local import ProcessLocal
 from .pool import SocketWakeup
 
 T = TypeVar("T")
-
-
-def _reject_second_reader() -> NoReturn:
-    raise to_public_error(ClientError("another thread is waiting for a message of this subscription"))
 
 
 def _reject_reentry() -> NoReturn:
@@ -38,23 +32,31 @@ class _ThreadLock(local):
         self.lock = Lock()
 
 
-class _Turns:
-    """Lets one thread wait for messages while others change the subscriptions.
+class _Threads:
+    """What the threads that use one subscriber share.
 
     Attributes:
         entered: Held by each thread during its calls, so that its signal handler does not wait for it.
-        reading: Held during `get_message`.
-        in_use: Held while an operation runs.
-        turnstile: Held by a thread that has set `wakeup`. Locks are not fair, so the reader has to pass this one.
+        state: Held while an operation runs, but not during its effects.
+        reader_wakeup: Interrupts the thread that waits for messages.
     """
 
     def __init__(self) -> None:
-        self.reading, self.in_use, self.turnstile = Lock(), Lock(), Lock()
         self.entered = _ThreadLock()
-        self.wakeup = SocketWakeup()
+        self.state = Lock()
+        self.reader_wakeup = SocketWakeup()
 
-    def clear_wakeup(self) -> None:
-        self.wakeup.is_set = False
+
+def _advance_locked(lock: Lock, operation: Operation[T]) -> Operation[T]:
+    """Yield the effects of an operation, and hold a lock from each effect to the next."""
+    try:
+        while True:
+            yield call_locked(lock, operation.send, None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    finally:
+        call_locked(lock, operation.close)
 
 
 class PubSub(SubscriberCore):
@@ -67,39 +69,19 @@ class PubSub(SubscriberCore):
         self, client: ClientCore, node: ClusterNode | None = None, *, ignore_subscribe_messages: bool = False
     ) -> None:
         super().__init__(client, node, ignore_subscribe_messages=ignore_subscribe_messages)
-        self._turns = ProcessLocal(_Turns)
+        self._threads = ProcessLocal(_Threads)
 
     def _run(self, operation: Operation[Any]) -> Any:
-        turns = self._turns.get()
-
-        def interrupt_reader() -> Any:
-            turns.wakeup.set()
-            return self._run_alone(operation)
-
-        return self._enter(lambda: call_locked(turns.turnstile, interrupt_reader))
-
-    def _enter(self, call: Callable[[], T]) -> T:
+        threads = self._threads.get()
         try:
-            return call_locked(self._turns.get().entered.lock, call, if_busy=_reject_reentry)
+            locked = _advance_locked(threads.state, operation)
+            return call_locked(threads.entered.lock, self._client.run, locked, if_busy=_reject_reentry)
         finally:
             if self._listener.closed:
-                self._close_connections_if_idle()
+                self.close()
 
-    def _run_alone(self, operation: Operation[T]) -> T:
-        def run() -> Any:
-            with closing(operation):
-                return self._client.run(operation)
-
-        result: T = call_locked(self._turns.get().in_use, run)
-        return result
-
-    def _read(self, until_ms: float, skip_confirmations: bool) -> Message | None:
-        turns = self._turns.get()
-        while True:
-            call_locked(turns.turnstile, turns.clear_wakeup)
-            message = self._run_alone(self._next(until_ms, turns.wakeup, skip_confirmations=skip_confirmations))
-            if message is not None or not turns.wakeup.is_set or self._deadline_ms(0) >= until_ms:
-                return message
+    def _open_wakeup(self) -> closing[SocketWakeup]:
+        return closing(SocketWakeup())
 
     def get_message(
         self, ignore_subscribe_messages: bool = False, timeout: float | None = 0.0
@@ -114,8 +96,8 @@ class PubSub(SubscriberCore):
             A dict with the keys "type", "pattern", "channel" and "data". None on timeout, if the message went to a
                 handler, or if the subscriber is closed or has no subscriptions.
         """
-        read = partial(self._read, self._deadline_ms(timeout), ignore_subscribe_messages)
-        message = self._enter(lambda: call_locked(self._turns.get().reading, read, if_busy=_reject_second_reader))
+        wakeup = self._threads.get().reader_wakeup
+        message = self._run(self._read(timeout, wakeup, skip_confirmations=ignore_subscribe_messages))
         if message is None:
             return None
         if (handler := self._handler_of(message)) is None:
@@ -155,20 +137,16 @@ class PubSub(SubscriberCore):
 
     def close(self) -> None:
         """Close the subscriber. In another thread, `listen` ends and `get_message` returns None."""
-        self._listener.closed = True
-        for connection in self._listener.connections():
-            connection.wire.hang_up()
-        self._close_connections_if_idle()
+        self._listener.close()
+        threads = self._threads.get()
+        call_locked(threads.entered.lock, lambda: call_locked(threads.state, self._close_sockets), if_busy=lambda: None)
 
-    def _close_connections_if_idle(self) -> None:
+    def _close_sockets(self) -> None:
         # A call in progress may be polling the sockets, so it closes them itself when it returns.
-        call_locked(self._turns.get().in_use, self._close_connections, if_busy=lambda: None)
-
-    def _close_connections(self) -> None:
-        for connection in self._listener.connections():
-            connection.wire.close()
-        turns = self._turns.get()
-        call_locked(turns.turnstile, turns.wakeup.close, if_busy=lambda: None)
+        if not self._listener.has_callers:
+            for connection in self._listener.connections():
+                connection.wire.close()
+            self._threads.get().reader_wakeup.close()
 
     def __enter__(self) -> Self:
         return self

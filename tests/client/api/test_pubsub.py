@@ -222,7 +222,7 @@ def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
         thread = threading.Thread(target=listen)
         thread.start()
         client.publish("news", "1")
-        cluster.wait_until(lambda: len(found) == 2 and messages._turns.get().in_use.locked(), "it waits again")
+        cluster.wait_until(lambda: len(found) == 2 and messages._listener.has_callers, "it waits again")
         with pytest.raises(RedisError, match="another thread"):
             messages.get_message()
         messages.close()
@@ -293,5 +293,5 @@ async def test_others_change_the_subscriptions_while_one_waits(cluster: TestClus
 
 def test_call_from_a_signal_handler_fails_instead_of_waiting_for_its_own_thread() -> None:
     with ClusterClient().pubsub() as messages, pytest.raises(RedisError, match="signal handler"):
-        vars(messages._turns.get())["clear_wakeup"] = messages.unsubscribe
+        vars(messages._listener.state)["next_message"] = messages.unsubscribe
         messages.get_message()

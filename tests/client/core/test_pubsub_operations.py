@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from pyredis_cluster.client.core.effects import Close, Listen, Open, Send
+from pyredis_cluster.client.core.effects import Close, Listen, Open, Send, Wakeup
 from pyredis_cluster.client.core.pubsub_operations import MESSAGES_WAITING_MAX, Listener
 from pyredis_cluster.client.core.pubsub_state import CHANNEL, PATTERN, SHARD_CHANNEL, Message, to_topics
 from pyredis_cluster.client.protocol.errors import (
@@ -92,13 +92,13 @@ class FakeNodes(FakeCluster):
 
     def subscribe(self, *channels: str, patterns: tuple[str, ...] = (), shard: tuple[str, ...] = ()) -> None:
         topics = to_topics(CHANNEL, channels) + to_topics(PATTERN, patterns) + to_topics(SHARD_CHANNEL, shard)
-        self.run(self.listener.subscribe(topics))
+        self.run(self.listener.subscribe(topics, Wakeup()))
 
     def unsubscribe(self, *channels: str) -> None:
         self.run(self.listener.unsubscribe(to_topics(CHANNEL, channels), CHANNEL, PATTERN))
 
     def next(self, timeout_ms: float = 0) -> Message | None:
-        message: Message | None = self.run(self.listener.next_message(timeout_ms))
+        message: Message | None = self.run(self.listener.next_message(timeout_ms, Wakeup()))
         return message
 
     def at(self, address: Address) -> PushConnection:
