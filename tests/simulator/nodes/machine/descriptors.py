@@ -94,6 +94,8 @@ class Poll(Waitable):
         fd = file if isinstance(file, int) else file.fileno()
         self._registered[fd] = self._process.describe(fd), events | POLLERR | POLLHUP
 
+    modify = register
+
     def unregister(self, fd: int) -> None:
         del self._registered[fd]
 

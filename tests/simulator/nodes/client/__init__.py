@@ -1,0 +1,1 @@
+"""The bundled clients under generated histories, with the promises of docs/guides/client.md as the oracle."""
