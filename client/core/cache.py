@@ -7,8 +7,10 @@ only after that has been drained, and is stored only if its key was not invalida
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from copy import deepcopy
+from dataclasses import dataclass
+from math import inf
 from threading import Lock
 from typing import Any, Final
 
@@ -31,6 +33,8 @@ INVALIDATIONS: Final = b"__redis__:invalidate"
 FLUSHES: Final = frozenset([b"FLUSHALL", b"FLUSHDB", b"SWAPDB"])
 # A frozen or unreachable primary sends no invalidations, so its entries are served only this long after a read.
 SILENCE_MAX_MS: Final = 2000.0
+PING_INTERVAL_MS: Final = 100.0
+"""A read that goes to a node also tests the invalidation connection, at most this often."""
 
 
 class Entry:
@@ -113,17 +117,33 @@ class ReplyCache:
         return count
 
 
+@dataclass(slots=True)
+class _Feed:
+    """A node's invalidation connection. The times say when a request was sent, not when its reply arrived.
+
+    Attributes:
+        tracking: The CLIENT TRACKING command that redirects invalidations to `push`.
+        answered_ms: The last request that the node has answered on `push`.
+        pinged_ms: The PING that it has yet to answer there.
+        read_ms: The last cacheable read that it has answered.
+    """
+
+    push: PushConnection
+    tracking: bytes
+    answered_ms: float
+    pinged_ms: float | None = None
+    read_ms: float = -inf
+
+
 class Tracker:
     """A cache and the connections that keep it valid. Call its methods while holding `lock`."""
 
     def __init__(self, router: Router, clock_ms: Callable[[], float], settings: CacheSettings) -> None:
         self.lock = Lock()
         self.cache = ReplyCache(settings)
-        self.connections: dict[Address, tuple[PushConnection, bytes]] = {}
-        """Each node's invalidation connection, and the CLIENT TRACKING command that redirects to it."""
+        self.feeds: dict[Address, _Feed] = {}
         self._router = router
         self._clock_ms = clock_ms
-        self._trusted_until_ms: dict[Address, float] = {}
 
     def look_up(self, name: tuple[bytes, ...]) -> Entry | None:
         """Return a valid entry or None, and count the hit or miss."""
@@ -142,13 +162,27 @@ class Tracker:
         shard = self._router.slots.shards[entry.slot]
         if shard is None or shard.primary != entry.address:
             return None
-        self._apply_invalidations(entry.address)
-        if self._clock_ms() >= self._trusted_until_ms[entry.address]:
+        self._apply_invalidations(feed := self.feeds[entry.address])
+        # 1. The node's machine reboots, and the feed hears nothing. 2. Another client gets the feed's ID.
+        # 3. Reads succeed again, but their invalidations go to that client. So the feed itself must answer too.
+        if self._clock_ms() >= min(feed.read_ms, feed.answered_ms) + SILENCE_MAX_MS:
             return None
         return entry if self.cache.get(name) is entry else None
 
-    def _apply_invalidations(self, address: Address) -> None:
-        connection, _ = self.connections[address]
+    def check_feed(self, address: Address) -> _Feed | None:
+        """Return a node's feed, unless it has failed or stays silent. Send a PING on it if one is due."""
+        if feed := self.feeds.get(address):
+            self._apply_invalidations(feed)
+            now_ms = self._clock_ms()
+            if feed.pinged_ms is None and now_ms >= feed.answered_ms + PING_INTERVAL_MS:
+                feed.pinged_ms, feed.push.outgoing = now_ms, encode_command([b"PING"])
+                feed.push.send()
+            elif feed.pinged_ms is not None and now_ms >= feed.pinged_ms + SILENCE_MAX_MS:
+                self._drop_feed(feed)
+        return self.feeds.get(address)
+
+    def _apply_invalidations(self, feed: _Feed) -> None:
+        connection = feed.push
         try:
             connection.has_activity = True
             while connection.has_activity:  # This ends, because the node invalidates a key only once per read.
@@ -156,27 +190,27 @@ class Tracker:
                 connection.receive()
             replies, connection.incoming = connection.incoming, []
             for reply in replies:
-                keys = _parse_invalidation(reply)
-                if keys is None:
-                    self.cache.drop_node(address)
+                if not _is_invalidation(reply):
+                    if feed.pinged_ms is not None:
+                        feed.answered_ms, feed.pinged_ms = feed.pinged_ms, None
+                elif reply[-1] is None:
+                    self.cache.drop_node(connection.address)
                 else:
-                    self.cache.drop_keys(keys)
+                    self.cache.drop_keys(to_args(reply[-1]))
         except BaseException:  # A signal handler has raised it, and invalidations may have been lost.
-            self._drop_connection(address)
-            connection.wire.close()
+            self._drop_feed(feed)
             raise
         if connection.error is not None:
-            self._drop_connection(address)
+            self._drop_feed(feed)
 
-    def _drop_connection(self, address: Address) -> None:
-        self.cache.drop_node(address)
-        del self.connections[address]
+    def _drop_feed(self, feed: _Feed) -> None:
+        self.cache.drop_node(feed.push.address)
+        self.feeds.pop(feed.push.address, None)
+        feed.push.wire.close()
 
-    def add_pending(self, name: tuple[bytes, ...], entry: Entry, tracking: bytes) -> None:
-        """Add a placeholder for a read that is about to be sent."""
-        if (known := self.connections.get(entry.address)) is not None and known[
-            1
-        ] is tracking:  # The connection is still open.
+    def add_pending(self, name: tuple[bytes, ...], entry: Entry, feed: _Feed) -> None:
+        """Add a placeholder for a read that is about to be sent, unless its feed has been dropped."""
+        if self.feeds.get(entry.address) is feed:
             self.cache.add(name, entry)
 
     def complete_pending(self, name: tuple[bytes, ...], entry: Entry, request: Request, sent_ms: float) -> None:
@@ -186,7 +220,7 @@ class Tracker:
         if isinstance(request.reply, ClientError) or not request.executed:
             self.cache.drop(name)
         else:
-            self._trusted_until_ms[entry.address] = sent_ms + SILENCE_MAX_MS
+            self.feeds[entry.address].read_ms = sent_ms
             entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
 
     def invalidate(self, commands: Iterable[Command]) -> None:
@@ -199,8 +233,8 @@ class Tracker:
     def take_connections(self) -> list[PushConnection]:
         """Empty the cache, and return the connections for the caller to close."""
         self.cache.flush()
-        connections, self.connections = self.connections, {}
-        return [connection for connection, _ in connections.values()]
+        feeds, self.feeds = self.feeds, {}
+        return [feed.push for feed in feeds.values()]
 
 
 class CachingOperations(Operations):
@@ -247,13 +281,13 @@ class CachingOperations(Operations):
             yield from self.connect()
         slot = key_slot(key)
         shard = self.router.slots.shards[slot]
-        tracking = None if shard is None else (yield from self._ensure_tracking(shard.primary))
-        if shard is None or tracking is None:
+        feed = None if shard is None else (yield from self._ensure_feed(shard.primary))
+        if shard is None or feed is None:
             return (yield from super().execute(command))
         entry, tracker = Entry(key, slot, shard.primary), self._trackers.get()
         # The redirect ID is valid on this node only.
-        request = Request(tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
-        call_locked(tracker.lock, tracker.add_pending, name, entry, tracking)
+        request = Request(feed.tracking + encode_command(command.args), fixed=shard.primary, repeatable=True, count=2)
+        call_locked(tracker.lock, tracker.add_pending, name, entry, feed)
         sent_ms = self.clock_ms()
         try:
             yield from self.run([request])
@@ -266,18 +300,18 @@ class CachingOperations(Operations):
             return plan.result()
         return command.result(request.reply)
 
-    def _ensure_tracking(self, address: Address) -> Operation[bytes | None]:
-        """Return the CLIENT TRACKING command for a node, opening its invalidation connection if needed."""
+    def _ensure_feed(self, address: Address) -> Operation[_Feed | None]:
+        """Return a node's feed, opening it if needed."""
         tracker = self._trackers.get()
-        known = tracker.connections.get(address)
-        if known is not None:
-            return known[1]
+        if known := call_locked(tracker.lock, tracker.check_feed, address):
+            return known
         opening = Open(address)
         yield opening
         connection = opening.connection
         if connection is None:
             return None
         connection.outgoing = encode_command([b"CLIENT", b"ID"]) + encode_command([b"SUBSCRIBE", INVALIDATIONS])
+        sent_ms = self.clock_ms()
         while connection.error is None and len(connection.incoming) < 2:
             yield Listen([connection], self.router.options.request_timeout_ms)
             if not connection.has_activity:
@@ -289,10 +323,10 @@ class CachingOperations(Operations):
         client_id = b"%d" % connection.incoming[0]
         connection.incoming = connection.incoming[2:]
         tracking = encode_command([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", client_id])
-        other = call_locked(tracker.lock, lambda: tracker.connections.setdefault(address, (connection, tracking)))
-        if other[0] is not connection:  # another thread or task was faster
+        feed = call_locked(tracker.lock, tracker.feeds.setdefault, address, _Feed(connection, tracking, sent_ms))
+        if feed.push is not connection:  # another thread or task was faster
             yield Close(connection)
-        return other[1]
+        return feed
 
     def close_connections(self) -> Operation[None]:
         """Close the invalidation connections and empty the cache."""
@@ -310,7 +344,6 @@ def _copy_reply(reply: Any) -> Any:
     return deepcopy(reply) if isinstance(reply, list | dict | set) else reply
 
 
-def _parse_invalidation(reply: Any) -> Sequence[bytes] | None:
-    """Return the keys of a RESP2 or RESP3 invalidation message, or None for all keys."""
-    keys = reply[-1] if isinstance(reply, list) else ()
-    return None if keys is None else to_args(keys)
+def _is_invalidation(reply: Any) -> bool:
+    """Return whether a RESP2 or RESP3 message ends with a list of keys, or with None for all keys."""
+    return isinstance(reply, list) and isinstance(reply[-1], list | None)

@@ -48,6 +48,7 @@ class CachingNodes(FakeNodes):
 def nodes(monkeypatch: pytest.MonkeyPatch) -> CachingNodes:
     monkeypatch.setattr(PushConnection, "receive", lambda link: None)
     nodes = CachingNodes()
+    monkeypatch.setattr(PushConnection, "send", lambda link: nodes.serve([link]))
     nodes.data |= {LOW: b"1", HIGH: b"1"}
     return nodes
 

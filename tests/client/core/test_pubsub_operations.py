@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster.client.core.effects import Close, Listen, Open, Send, Wakeup
@@ -41,7 +42,7 @@ class FakeNodes(FakeCluster):
             if effect.address in self.down:
                 effect.error = ConnectionLostError("can't connect")
             else:
-                effect.connection = PushConnection(effect.address, wire=None)  # type: ignore[arg-type]
+                effect.connection = PushConnection(effect.address, wire=Mock())
                 self.connections.append(effect.connection)
         elif isinstance(effect, Send):
             self.serve(effect.connections)
