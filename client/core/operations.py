@@ -115,9 +115,12 @@ class Operations:
             yield Sleep(pause_ms)
         raise ClusterUnreachableError(f"could not fetch the slot map from any node. Last error: {error}") from error
 
-    def refresh_if_due(self) -> Operation[None]:
-        """Fetch the slot map if it is known to be stale."""
-        if self.router.refresh_due(self.clock_ms()):
+    def refresh_if_due(self, before: Request | None = None) -> Operation[None]:
+        """Fetch the slot map if it is stale. `before` is a request that is waiting to be routed."""
+        now_ms = self.clock_ms()
+        if before is not None:
+            self.router.prefer_node_of(before, now_ms)
+        if self.router.refresh_due(now_ms):
             yield from self._refresh()
 
     def refresh_nodes(self) -> Operation[None]:
@@ -449,7 +452,7 @@ class Operations:
             yield from self.connect()
         else:
             # An earlier operation may have found the slot map stale and ended without refreshing it.
-            yield from self.refresh_if_due()
+            yield from self.refresh_if_due(next((stage[0] for stage in stages if stage), None))
         previous: list[Request] = []
         for stage in stages:
             for start in range(0, len(stage), ROUND_REQUESTS_MAX):

@@ -444,6 +444,11 @@ class Router:
         """Mark the slot map as stale if it is older than `age_max_ms`."""
         self._stale = self._stale or now_ms - self._refreshed_at_ms > age_max_ms
 
+    def prefer_node_of(self, request: Request, now_ms: float) -> None:
+        """Send a periodic refresh to the node that a request needs anyway, so that no other node can delay it."""
+        if self._hint is None and now_ms - self._refreshed_at_ms > self._age_max_ms:
+            self._hint = self.choose(request, now_ms)
+
     def refresh_due(self, now_ms: float) -> bool:
         """Return whether the caller should refresh a stale slot map. Returns True at most once per interval."""
         self.expire_slot_map(now_ms, self._age_max_ms)

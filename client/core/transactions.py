@@ -146,8 +146,8 @@ class TransactionState:
             return
         operations = self._operations
         router = operations.router
-        yield from operations.refresh_if_due()
         request = Request(payload, slot=self.slot, repeatable=True)
+        yield from operations.refresh_if_due(request)
         deadline_ms = operations.clock_ms() + router.options.retry_timeout_ms
         attempts = 0
         while (next_step := (yield from self._try_watch(request))) is not Next.DONE:

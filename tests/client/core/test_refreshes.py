@@ -45,6 +45,16 @@ def test_new_replica_gets_reads() -> None:
     assert [address for address, _ in cluster.sent()] == [A, A, ("new", 3)]
 
 
+def test_periodic_refresh_asks_only_the_node_that_the_call_needs() -> None:
+    cluster = FakeCluster(read_from="replica")
+    cluster.execute("SET", LOW, 1)
+    cluster.log.clear()
+    for _ in range(20):
+        cluster.now_ms += REPLICAS_AGE_MAX_MS
+        cluster.execute("SET", LOW, 1)
+    assert [address for address, _ in cluster.log] == [A] * 40
+
+
 @pytest.mark.parametrize("error", [f"MOVED {key_slot(LOW)} a:1", "READONLY This is a replica."])
 def test_client_reconnects_to_a_name_that_may_have_moved(error: str) -> None:
     cluster, effects = FakeCluster(), []
