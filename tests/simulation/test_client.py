@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
 from itertools import islice
 from random import Random
 from typing import Any
@@ -14,10 +13,10 @@ import redis
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.client.core import operations
 from pyredis_cluster.client.core.slot_map import parse_slots
-from pyredis_cluster.gossip.model.slots import key_slot
 
-from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.world import Node, World
+from tests.simulator.nodes.client.changes import fail_over, move_atomically, move_key_by_key, restart_empty
+from tests.simulator.nodes.script import settle
+from tests.simulator.nodes.world import World
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.exhaustive
@@ -30,43 +29,6 @@ def connect(world: World, **options: Any) -> ClusterClient:
     client.mset(dict.fromkeys(KEYS, 1))
     settle(world)
     return client
-
-
-def choose_move(world: World, rng: Random) -> tuple[int, Node, Node]:
-    source, target = rng.sample(world.list_primaries(), 2)
-    return rng.choice([slot for slot in map(key_slot, KEYS) if source.core.myself.owned >> slot & 1]), source, target
-
-
-def move_atomically(world: World, rng: Random) -> Iterator[None]:
-    slot, source, target = choose_move(world, rng)
-    lowest = (source.core.myself.owned & -source.core.myself.owned).bit_length() - 1
-    ranges = [each for each in sorted({lowest, slot}) for _ in range(2)]
-    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.core.myself.id)
-    yield
-    wait_for(world, lambda: not source.core.myself.owned >> slot & 1)
-
-
-def move_key_by_key(world: World, rng: Random) -> Iterator[None]:
-    slot, source, target = choose_move(world, rng)
-    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
-    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
-    for key in source.call("CLUSTER", "GETKEYSINSLOT", slot, len(KEYS)):
-        source.call("MIGRATE", target.address.host, target.address.port, key, 0, 1000)
-        yield
-    for node in (target, source):
-        node.call("CLUSTER", "SETSLOT", slot, "NODE", target.core.myself.id)
-
-
-def fail_over(world: World, rng: Random) -> Iterator[None]:
-    (replica := rng.choice(world.list_replicas())).call("CLUSTER", "FAILOVER")
-    yield
-    wait_for(world, lambda: not replica.data.state.is_replica)
-
-
-def restart_empty(world: World, rng: Random) -> Iterator[None]:
-    (primary := rng.choice(world.list_primaries())).process.terminate(signal.SIGKILL)
-    primary.start()
-    yield
 
 
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 20))])

@@ -62,7 +62,8 @@ class Edit(NamedTuple):
     """The replacement of some text in one function.
 
     Attributes:
-        function: Its module, a colon and its qualified name. The module is in node/, unless it starts with `gossip.`.
+        function: Its module, a colon and its qualified name. The module is in node/, unless it starts with `gossip.`
+            or `client.`.
     """
 
     function: str
@@ -72,7 +73,7 @@ class Edit(NamedTuple):
     def compile(self) -> Patch:
         """Return the edited code, or raise LookupError if the edit no longer fits."""
         module, _, name = self.function.partition(":")
-        source = load_source(module if module.startswith("gossip.") else f"node.{module}")
+        source = load_source(module if module.startswith(("gossip.", "client.")) else f"node.{module}")
         lines = source.text.splitlines(keepends=True)
         spans = [slice(node.lineno - 1, node.end_lineno) for each, node in source.functions if each == name]
         found = [span for span in spans for _ in range("".join(lines[span]).count(self.old))]

@@ -14,6 +14,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from threading import Lock
 from types import SimpleNamespace
 from typing import Any
@@ -23,6 +24,7 @@ import outcome
 import trio
 from greenlet import getcurrent
 from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClient
+from pyredis_cluster.client.transport import clock
 
 from ..machine.descriptors import os_error
 from ..machine.event_loop import Stream, run_trio
@@ -49,6 +51,10 @@ class Application:
         self._calls: deque[Callable[[], Coroutine[Any, Any, None]]] = deque()
         self._wakeup_reader, self._wakeup_writer = self.process.pipe()
         self._replace_sockets()
+        # Each reading is later than the last, as on a real clock. Otherwise a rounding error is awaited forever.
+        ticks = count()
+        patch.object(clock, "monotonic", lambda: (world.scheduler.now_ns + next(ticks)) / 1e9).start()
+        patch.object(clock, "is_mocked", lambda: False).start()
         if driver == "asyncio":
             self.process.spawn("loop", self._run_asyncio)
         elif driver == "trio":
@@ -106,7 +112,9 @@ class Application:
         if not host[0].isdigit():
             if not self.process.machine.can_resolve:
                 raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
-            hosts = [self._world.network.machines[name].ip for name in (self.seed_hosts if host == SEED_NAME else hosts)]
+            hosts = [
+                self._world.network.machines[name].ip for name in (self.seed_hosts if host == SEED_NAME else hosts)
+            ]
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (ip, port)) for ip in hosts]
 
     def _replace_sockets(self) -> None:
@@ -126,7 +134,6 @@ class Application:
         for module in ("aio._asyncio", "aio._trio", "sync.pool"):
             patch(f"pyredis_cluster.client.{module}.socket", SimpleNamespace(**vars(socket) | own)).start()
         patch("socket.create_connection", create_connection).start()
-        patch("pyredis_cluster.client.transport.clock.is_mocked", lambda: False).start()
         patch("pyredis_cluster.client.sync.pubsub._ThreadLock", _GreenletLock).start()
 
 
@@ -171,4 +178,6 @@ class _TrioSocket(trio.socket.SocketType):
 
     def __init__(self, process: Process) -> None:
         sock = StreamSocket(process).install()
-        vars(self).update(connect=Stream(sock).connect, close=sock.close, setsockopt=sock.setsockopt, detach=sock.fileno)
+        vars(self).update(
+            connect=Stream(sock).connect, close=sock.close, setsockopt=sock.setsockopt, detach=sock.fileno
+        )

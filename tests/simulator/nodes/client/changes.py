@@ -21,23 +21,26 @@ OUTAGE_S = 5.0
 """Long enough for a failover, for the clients' timeouts, and for a cache to distrust a node."""
 
 
-def _choose_move(world: World, rng: Random) -> tuple[int, Node, Node]:
-    slot, primaries = key_slot(rng.choice(TAGS)), world.list_primaries()
-    [source] = [node for node in primaries if node.core.myself.owned >> slot & 1]
-    return slot, source, rng.choice([node for node in primaries if node is not source])
+def _choose_move(world: World, rng: Random) -> tuple[list[int], Node, Node]:
+    """Return some slots with keys, their owner and another primary. The owner keeps keys for its replicas to serve."""
+    used = [key_slot(tag) for tag in TAGS]
+    owned = {node: [slot for slot in used if node.core.myself.owned >> slot & 1] for node in world.list_primaries()}
+    source = rng.choice([node for node, slots in owned.items() if len(slots) > 1])
+    slots = owned.pop(source)
+    return rng.sample(slots, rng.randrange(1, len(slots))), source, rng.choice([*owned])
 
 
 def move_atomically(world: World, rng: Random) -> Iterator[None]:
-    slot, source, target = _choose_move(world, rng)
+    slots, source, target = _choose_move(world, rng)
     lowest = (source.core.myself.owned & -source.core.myself.owned).bit_length() - 1
-    ranges = [each for each in sorted({lowest, slot}) for _ in range(2)]
+    ranges = [each for each in sorted({lowest, *slots}) for _ in range(2)]
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.core.myself.id)
     yield
-    wait_for(world, lambda: not source.core.myself.owned >> slot & 1)
+    wait_for(world, lambda: not source.core.myself.owned >> lowest & 1)
 
 
 def move_key_by_key(world: World, rng: Random) -> Iterator[None]:
-    slot, source, target = _choose_move(world, rng)
+    (slot, *_), source, target = _choose_move(world, rng)
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
     for key in source.call("CLUSTER", "GETKEYSINSLOT", slot, 1000):
@@ -66,7 +69,7 @@ def add_replica(world: World, rng: Random) -> Iterator[None]:
 
 def restart_empty(world: World, rng: Random) -> Iterator[None]:
     (primary := rng.choice(world.list_primaries())).process.terminate(signal.SIGKILL)
-    primary.process.rmtree(f"{DATA_DIRECTORY}/appendonlydir", ignore_errors=False)
+    primary.process.rmtree(f"{DATA_DIRECTORY}/appendonlydir", ignore_errors=True)
     primary.start()
     yield
 
@@ -83,6 +86,13 @@ def freeze_primary(world: World, rng: Random) -> Iterator[None]:
     world.scheduler.sleep(OUTAGE_S)
     yield
     primary.process.thaw()
+
+
+def delay_replies(world: World, rng: Random) -> Iterator[None]:
+    """Let a primary run the clients' commands, but hold up its replies until they have timed out."""
+    with world.network.cut([(rng.choice(world.list_primaries()).machine, world.applications[0].machine)]):
+        world.scheduler.sleep(OUTAGE_S / 2)
+        yield
 
 
 def reset_connections(world: World, rng: Random) -> Iterator[None]:
@@ -120,4 +130,12 @@ def change_addresses(world: World, rng: Random) -> Iterator[None]:
 
 PLANNED: list[Change] = [move_atomically, move_key_by_key, fail_over, add_replica]
 """No call may fail because of these."""
-FAULTS: list[Change] = [restart_empty, stop_replica, freeze_primary, reset_connections, interrupt_dns, change_addresses]
+FAULTS: list[Change] = [
+    restart_empty,
+    stop_replica,
+    freeze_primary,
+    delay_replies,
+    reset_connections,
+    interrupt_dns,
+    change_addresses,
+]

@@ -110,7 +110,9 @@ class Writes(Contract):
         for tag, elements in lists.items():
             for element, times in Counter(elements).items():
                 self._require(times == 1, f"write {element} ran {times} times")
-                self._require((tag, element) in self._lengths or element in self._unknown, f"failed write {element} ran")
+                self._require(
+                    (tag, element) in self._lengths or element in self._unknown, f"failed write {element} ran"
+                )
         for (tag, element), length in self._lengths.items():
             self._require(lists[tag][length - 1 : length] == [element], f"write {element!r} got a wrong reply")
 
@@ -122,16 +124,16 @@ class Scans(Contract):
         self._client = self._connect()
         self._keys = [b"%bscan%d" % (tag, number) for tag in TAGS for number in range(4)]
         self._call(self._client.mset, dict.fromkeys(self._keys, 1))
-        self.steps = [self._scan] * 3
+        self.steps = [self._scan] * 6
 
     def _list_parts(self) -> list[Any]:
         return ["a scan"]
 
     def _scan(self) -> None:
-        start_s, found = self._now_s, set()
+        start_s, found, pause_s = self._now_s, set(), self._rng.random() / 10
         for key in self._application.iterate(self._client.scan_iter("*scan*", count=5)):
             found.add(key)
-            self._world.scheduler.sleep(self._rng.random() / 20)
+            self._world.scheduler.sleep(pause_s)
         self._require(found == {*self._keys}, f"a scan is wrong about {found ^ {*self._keys}}")
         self._worked_s["a scan"] = start_s
 
@@ -170,7 +172,7 @@ class ReplicaReads(Contract):
 
     def _prepare(self) -> None:
         self._client = self._connect(read_from="replica")
-        self._call(self._client.mset, {tag + b"replicated": tag for tag in TAGS})
+        self._call(self._client.mset, {tag + b"replicated": tag + b"!" for tag in TAGS})
         self._reads: dict[bytes, list[Node]] = {}
         self._world.network.on_send.append(self._on_send)
         self.steps = self._for_each_tag(self._read)
@@ -180,13 +182,13 @@ class ReplicaReads(Contract):
 
     def _on_send(self, machine: object, data: bytes) -> None:
         for tag, nodes in self._reads.items():
-            if b"$3\r\n%b\r\n" % tag in bytes(data):
+            if b"$4\r\n%b!\r\n" % tag in bytes(data):
                 nodes += [node for node in self._world.nodes if node.machine is machine]
 
     def _read(self, tag: bytes) -> None:
         start_s, self._reads[tag] = self._now_s, []
         value = self._call(self._client.get, tag + b"replicated")
-        self._require(value == tag, f"{tag!r} was read as {value}")
+        self._require(value == tag + b"!", f"{tag!r} was read as {value}")
         node = self._reads.pop(tag)[-1]
         if node in self._world.list_replicas():
             self._worked_s[tag] = self._worked_s[node] = start_s

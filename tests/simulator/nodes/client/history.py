@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 from typing import Any
+from unittest.mock import patch
 
 from ..script import settle
 from ..timeline import Violation
@@ -14,8 +15,9 @@ from .application import Application
 from .changes import FAULTS, Change
 from .contracts import CALL_ERRORS, Contract, Phase
 
-RECOVERY_S = 12.0
-"""The 10 seconds in which a client finds a new replica, and the time until a step happens to use that replica."""
+RECOVERY_S = 10.0
+REPLICAS_AGE_MAX_MS = 2000.0
+"""A fifth of the real value, for which most of a run would be spent waiting."""
 PAUSE_MAX_S = 0.4
 CALM_S = 1.0
 
@@ -23,7 +25,8 @@ CALM_S = 1.0
 def describe_cluster(endpoint_type: str) -> dict[str, Any]:
     """Return the options of `build_world` for a cluster that announces "ip" or "hostname" and loses no write."""
     user = "listener on >secret +@all &news &sport* &{*"
-    directives = {"cluster-preferred-endpoint-type": endpoint_type, "user": user}
+    directives = {"cluster-preferred-endpoint-type": endpoint_type, "user": user, "cluster-node-timeout": "1000"}
+    directives["cluster-allow-data-loss"] = "yes"  # MIGRATE needs it. No failover overlaps a migration here.
     modes = {"is_sync": True, "persistence": "always", "uses_hostnames": True}
     return {"topology": "cluster", "shards": 2, "replicas": 1, "directives": directives, **modes}
 
@@ -39,6 +42,7 @@ class History:
         self._is_over = False
         self._resting: set[Contract] = set()
         """Those that have recovered and wait for the others. Their steps would only cost time."""
+        patch("pyredis_cluster.client.core.routing.REPLICAS_AGE_MAX_MS", REPLICAS_AGE_MAX_MS).start()
         if world.seed % 3 == 0:
             world.add_machine("silent").is_on = False
             self._application.seed_hosts.insert(0, "silent")
@@ -89,7 +93,7 @@ class History:
                 if contract not in self._resting:
                     step()
             except CALL_ERRORS as error:
-                self._world.timeline.note("app", f"{contract.name}: {error!r}")
+                self._world.timeline.note("app", f"{contract.name}: {error}")
                 if start_s > self._phase.faulty_s:
-                    raise Violation(contract.name, f"a call failed without a fault: {error!r}") from error
+                    raise Violation(contract.name, f"a call failed without a fault: {error}") from error
             scheduler.sleep(self._rng.random() * PAUSE_MAX_S)
