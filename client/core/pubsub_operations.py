@@ -352,6 +352,7 @@ class Listener:
         elif group.slot is None:
             raise rejection.error
         else:
+            self._request(group)  # record the node before the group is detached
             state.detach(group)
             self._retry_or_fail(group, rejection.error)
 

@@ -21,7 +21,7 @@ from pyredis_cluster.client.protocol.resp import INCOMPLETE, ReplyDecoder
 from pyredis_cluster.client.transport.push_connection import PushConnection
 from pyredis_cluster.client.transport.socket_stream import Address
 
-from .test_operations import HALF, A, B, FakeCluster, key_in
+from .test_operations import HALF, A, B, FakeCluster, first_times, key_in
 
 LOW, HIGH = key_in(True).decode(), key_in(False).decode()
 
@@ -206,6 +206,14 @@ def test_shard_channels_follow_a_migrated_slot() -> None:
     assert nodes.commands() == [(A, [b"SSUBSCRIBE", *names]), (B, [b"SSUBSCRIBE", *names])]
     assert node_of(nodes) == B, "the unused connection is closed"
     assert nodes.listener.state.gaps == 2
+
+
+def test_redirect_of_a_further_shard_channel_moves_its_whole_slot() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe(shard=(LOW,))
+    nodes.rules.append(first_times(1, b"SSUBSCRIBE", reply_error("MOVED 0 b:2")))
+    nodes.subscribe(shard=(f"{{{LOW}}}2",))
+    assert nodes.commands()[-1] == (B, [b"SSUBSCRIBE", LOW.encode(), f"{{{LOW}}}2".encode()])
 
 
 def test_silent_node_is_pinged_and_then_dropped() -> None:
