@@ -11,8 +11,10 @@ from unittest.mock import patch
 import pytest
 import redis
 from pyredis_cluster import ClusterClient
+from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.client.core import operations
 from pyredis_cluster.client.core.slot_map import parse_slots
+from pyredis_cluster.client.transport.connection import Connection
 
 from tests.simulator.nodes.client.changes import fail_over, move_atomically, move_key_by_key, restart_empty
 from tests.simulator.nodes.script import settle
@@ -122,3 +124,18 @@ def test_scan_skips_unassigned_slots_but_not_those_that_its_first_map_lacks(worl
     with patch.object(operations, "parse_slots", lambda *args: parse_slots(*args)[:1]):
         first = next(scan)
     assert {first, *scan} == {*KEYS}
+
+
+@simulated(topology="cluster", shards=2, replicas=0, uses_hostnames=True, directives={"cluster-node-timeout": 5000})
+def test_subscriber_hears_a_node_that_moved_while_it_was_being_connected_to(world: World) -> None:
+    near, far = world.nodes
+    far.machine.cut_power()
+    silent = world.network.machines[far.address.host] = world.add_machine("silent")
+    silent.is_on = False
+    with Connection(*near.client_endpoint) as subscriber:
+        subscriber.call("SUBSCRIBE", "news")
+        far.move_to(Address(silent.ip, far.address.port))
+        far.start()
+        world.scheduler.sleep(7)
+        far.call("PUBLISH", "news", "hello")
+        assert subscriber.receive() == [b"message", b"news", b"hello"]

@@ -97,9 +97,9 @@ class Feed(Link):
                 return
 
     def cron(self) -> None:
-        """Send a heartbeat and time out a silent connection."""
+        """Send a heartbeat and time out a silent connection, or an attempt to connect to a node's former address."""
         self.send_request()
-        if self._unacked_versions:
+        if self._unacked_versions or not self.connection.connected:
             self.connection.expire(int(self._peers.core.clock.stretch_ms(SILENCE_TIMEOUT_MS)))
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
