@@ -82,9 +82,9 @@ BUGS = {
         Edit("client.core.routing:Router._choose_reader", "ReadFrom.ANY", "ReadFrom.REPLICA"),
         contracts.ReplicaReads, changes.move_atomically, "served a read",
     ),
-    "channel-stays-behind": Bug(
-        Edit("client.core.pubsub_state:SubscriptionState._on_ended", "self.detach(group)", "pass"),
-        contracts.Subscriptions, changes.move_atomically, "no success",
+    "silent-connection-kept": Bug(
+        Edit("client.core.pubsub_operations:Listener._poll", "self._silence_max_ms(connection)", "inf"),
+        contracts.Subscriptions, changes.change_addresses, "no success",
     ),
     "gap-not-counted": Bug(
         Edit("client.core.pubsub_state:SubscriptionState._on_confirmed", "+= 1", "+= 0"),
