@@ -216,6 +216,7 @@ def test_a_child_does_not_keep_a_cancelled_pop_alive(redis_node: LocalNode) -> N
         asyncio.run(cancel_pop())
         wait_until(lambda: not count_blocked(redis_node), "the node sees the disconnect")
         redis_node.call("SET", "done", 1)
+    asyncio.run(client.aclose())
 
 
 def test_a_child_leaves_its_parents_event_loop_alone(redis_node: LocalNode) -> None:
