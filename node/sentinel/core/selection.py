@@ -5,7 +5,7 @@ Whatever has happened to the primary, `_find_intact` and `_is_required` describe
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.position import NO_DATA, Position
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
@@ -162,39 +162,80 @@ def _list_later(group: Group) -> list[DataServer]:
     ]
 
 
+class _Standing(NamedTuple):
+    """The evidence that clients were directed to a server's history and not to a rival's. The strongest comes first."""
+
+    has_failover: bool
+    """A Sentinel has chosen this history since the two have parted."""
+    has_primarys_failover: bool
+    """If both have a failover, this Sentinel's own primary has the later one."""
+    is_in_use: bool
+    length: int
+
+
 def _find_trunk(group: Group) -> Lineage:
-    """Return the history to continue. Offsets can be compared only within one history."""
+    """Return the history to continue, which is the contender's with the best `_Standing`.
+
+    Offsets can be compared only within one history.
+    """
+    contenders, counts_failovers = _list_contenders(group)
+
+    def rank(node: DataServer, rival: DataServer) -> _Standing:
+        has_failover = counts_failovers and _has_failover(node, rival)
+        return _Standing(
+            has_failover=has_failover,
+            has_primarys_failover=has_failover and node is group.primary,
+            is_in_use=_is_in_use(group, node, rival),
+            length=_measure_without_strays(group, node, rival),
+        )
+
+    best, *others = contenders or [group.primary]
+    for node in others:
+        if rank(node, best) > rank(best, node):
+            best = node
+    return best.report.lineage
+
+
+def _list_contenders(group: Group) -> tuple[list[DataServer], bool]:
+    """Return the servers whose history may be continued, and whether their failovers count.
+
+    They must continue the primary's last reported history, unless a restart has made that report meaningless.
+    """
     primary, reporting = group.primary.report, _list_reporting(group)
     related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
     # 1. A detached replica lacks writes. 2. The primary restarts as its replica. That is no operator's choice.
     has_lost_role = _has_restarted_as_replica(group.primary) or (group.primary.has_boot_role and not primary.is_primary)
     if (later := _list_later(group)) or not related or has_lost_role:
-        nodes, counts_failovers = later or reporting, True
-    else:  # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
-        nodes = [node for node in related if not primary.lineage.split(node.report.lineage)[1]]
-        counts_failovers = not primary.is_primary
-    reports = [node.report for node in reporting if node is not group.primary]
-    strays = {each.replid: each.inherited_offset for each in reports if each.is_primary and each.lineage.has_restarted}
+        return later or reporting, True
+    # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
+    return [node for node in related if not primary.lineage.split(node.report.lineage)[1]], not primary.is_primary
 
-    def rank(node: DataServer, rival: DataServer) -> tuple[bool, bool, bool, int]:
-        """Prefer a failover, then the history in use, and then the longer one without a detached replica's writes."""
-        report, other = node.report, rival.report.lineage
-        reached, own = report.lineage.split(other)
-        announced = own[:-1] if report.is_primary else own
-        has_failover = counts_failovers and reached > 0 and has_cause(announced, Cause.FAILOVER)
-        is_outlasted = 0 <= rival.report.link_down_ms <= report.link_down_ms - RECENT_S * 1000
-        is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
-        is_in_use = is_following and report.offset > report.lineage.find_shared_offset(other)
-        # The writes of a stray primary do not count, and neither do they on its replicas.
-        stray_offset = strays.get(report.replid, report.offset)
-        length = reached if reached and has_cause(own[:1], Cause.MANUAL) else min(report.inherited_offset, stray_offset)
-        return has_failover, has_failover and node is group.primary, is_in_use, length
 
-    best = None
-    for node in nodes:
-        if best is None or rank(node, best) > rank(best, node):
-            best = node
-    return best.report.lineage if best else primary.lineage
+def _has_failover(node: DataServer, rival: DataServer) -> bool:
+    """Leave out the server's own promotion, which may never have been announced."""
+    reached, own = node.report.lineage.split(rival.report.lineage)
+    return reached > 0 and has_cause(own[:-1] if node.report.is_primary else own, Cause.FAILOVER)
+
+
+def _is_in_use(group: Group, node: DataServer, rival: DataServer) -> bool:
+    """Return whether a server has followed the primary beyond the rival's data, and until about as recently."""
+    # 1. C is diverged, and B follows A. 2. A restarts empty. 3. C has the higher offset, but B has the clients' writes.
+    report = node.report
+    is_outlasted = 0 <= rival.report.link_down_ms <= report.link_down_ms - RECENT_S * 1000
+    is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
+    return is_following and report.offset > report.lineage.find_shared_offset(rival.report.lineage)
+
+
+def _measure_without_strays(group: Group, node: DataServer, rival: DataServer) -> int:
+    """Return a server's offset without the writes of a stray: a replica that was detached or restarted as a primary."""
+    # 1. B restarts as a primary, and C copies its writes. 2. Those bytes outweigh the acknowledged writes that D has.
+    report = node.report
+    reached, own = report.lineage.split(rival.report.lineage)
+    if reached and has_cause(own[:1], Cause.MANUAL):
+        return reached
+    others = [each.report for each in _list_reporting(group) if each is not group.primary]
+    strays = {each.replid: each.inherited_offset for each in others if each.is_primary and each.lineage.has_restarted}
+    return min(report.inherited_offset, strays.get(report.replid, report.offset))
 
 
 def _collect_positions(group: Group, trunk: Lineage) -> Positions:
