@@ -151,8 +151,11 @@ class PrimaryLink(Owner):
         self.conflict: Conflict | None = None
         """Set if the last attempt to sync has ended because this replica has later data."""
         self._order = _Order.NONE
-        self._needs_operator = False
-        """Whether the primary has declined to yield. Its next restart must not bring this copy back."""
+        self._refusal: Conflict | None = None
+        """Set if this replica has kept its data since the last sync. Unlike `conflict`, it outlasts a failed attempt.
+
+        It stays DIVERGED once the primary has declined to yield, so that a further restart cannot bring this copy back.
+        """
         self._unapplied = bytearray()
         """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
         self._postponed = bytearray()
@@ -240,9 +243,9 @@ class PrimaryLink(Owner):
             return None
         # Redis's AOF and its first snapshot have keys, but no offset.
         offset = replication.guard.update_written_offset() or replication.primary.estimate_offset()
-        can_lead = lineage.offset > 0 and self._config.replica_priority > 0 and not self._needs_operator
+        can_lead = lineage.offset > 0 and self._config.replica_priority > 0 and self._refusal is not Conflict.DIVERGED
         is_stray = self._order is _Order.SENTINEL_TO_STRAY
-        claim = Claim(lineage._replace(offset=offset), is_stray, can_lead, has_refused=self.conflict is not None)
+        claim = Claim(lineage._replace(offset=offset), is_stray, can_lead, has_refused=self._refusal is not None)
         return claim if offset else None
 
     def _keep_data(self, conflict: Conflict) -> None:
@@ -250,7 +253,8 @@ class PrimaryLink(Owner):
             log.warning("This replica %s.", describe_sync_conflict(self.host, self.port))
         self.disconnect("")
         self.conflict = conflict
-        self._needs_operator |= conflict is Conflict.DIVERGED and self._config.replica_priority > 0
+        if self._refusal is not Conflict.DIVERGED:  # A replica with priority 0 has not asked the primary to yield.
+            self._refusal = conflict if self._config.replica_priority > 0 else Conflict.BEHIND
 
     def _explain_rejection(self, command: list[bytes], error: str) -> str:
         """Return why an error reply ends the handshake, or "" if it does not."""
@@ -407,7 +411,7 @@ class PrimaryLink(Owner):
 
     def _go_online(self) -> None:
         self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTED)
-        self._order, self._needs_operator = _Order.NONE, False
+        self._order, self._refusal = _Order.NONE, None
         self._replication.has_synced = True
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()
@@ -518,7 +522,7 @@ class PrimaryLink(Owner):
     def disconnect(self, reason: str) -> None:
         """Close the connection and keep the data. `cron` reconnects."""
         was_up = self.state is LinkState.CONNECTED
-        self.conflict = Conflict.DIVERGED if self._needs_operator else None
+        self.conflict = Conflict.DIVERGED if self._refusal is Conflict.DIVERGED else None
         self.close()
         if reason:
             log.warning("MASTER link: %s", reason)

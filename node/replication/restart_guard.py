@@ -52,7 +52,7 @@ class Claim(NamedTuple):
 
     Attributes:
         is_stray: Whether Sentinel has taken it back from a primary that Sentinel had not announced.
-        has_refused: Whether it has kept its data at the last attempt.
+        has_refused: Whether it has kept its data at any attempt since its last sync.
     """
 
     lineage: Lineage

@@ -461,3 +461,42 @@ def test_detached_replica_is_promoted_only_if_it_has_synced_since_its_start(worl
     start(world, primary)
     settle(world)
     assert primary.call("GET", "later") == replica.call("GET", "later") == b"1"
+
+
+@pytest.mark.parametrize("priority", [0, 100])
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_refusal_outlasts_a_failed_connection(world: World, priority: int) -> None:
+    primary, replica = world.data_nodes
+    lose_a_write(world, is_empty=True)
+    for sentinel in world.sentinels:
+        sentinel.process.freeze()
+    replica.arguments += ["--replica-priority", str(priority)]
+    start(world, replica)
+    wait_for(world, lambda: replica.data.replication.link.conflict)
+    kill(primary)
+    wait_for(world, lambda: not replica.data.replication.link.conflict)
+    replica.process.freeze()
+    start(world, primary)
+    primary.data.replication.guard.has_redis_aof = True  # Only the earlier refusal now shows that it has lost data.
+    primary.call("SET", "newer", 1)
+    replica.process.thaw()
+    world.scheduler.sleep(3)
+    assert replica.call("KEYS", "*") == [b"later"]
+
+
+@simulated_group(sentinels=1, quorum=1, replicas=3)
+def test_replica_of_an_unrelated_server_does_not_replace_an_established_primary(world: World) -> None:
+    primary, moved, follower, outsider = world.data_nodes
+    kill(outsider)
+    outsider.arguments += ["--replicaof", "no", "one"]
+    start(world, outsider)
+    world.sentinels[0].call("SENTINEL", "RESET", "*")
+    primary.call("SET", "own", 1)
+    world.scheduler.sleep(RECENT_S + 15)
+    follow(moved, outsider)
+    wait_for(world, lambda: moved.data.replication.link_up)
+    outsider.call("SET", "foreign", "x" * 50_000)
+    wait_for(world, lambda: moved.call("KEYS", "*") == [b"foreign"])
+    kill(primary)
+    assert world.timeline.wait_for_line("+switch-master", 10)
+    assert is_writable(follower) and follower.call("KEYS", "*") == [b"own"]
