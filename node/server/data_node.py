@@ -7,6 +7,8 @@ from dataclasses import replace
 from ..cluster.bus import Bus
 from ..cluster.catalog.catching_up import CatchingUp
 from ..cluster.catalog.metadata import SharedMetadata
+from ..cluster.catalog.model import Catalog
+from ..cluster.catalog.protection import ProtectionMarker
 from ..cluster.catalog.service import CatalogService
 from ..cluster.catalog.settings import SharedSettings
 from ..cluster.catalog.store import CatalogStore
@@ -89,6 +91,8 @@ class DataNode(Server):
             store = CatalogStore(config.cluster_config_file)
             settings = SharedSettings(config, store.saved.catalog)
         super().__init__(config, table)
+        catalog = store.saved.catalog if config.cluster_enabled else Catalog()
+        self._protection = ProtectionMarker(config, self.users, catalog)
         self._create_extensions()
         self._create_copies()
         self._create_memory_management()
@@ -301,6 +305,7 @@ class DataNode(Server):
             reactor=self.reactor,
             streams=streams,
             store=store,
+            marker=self._protection,
             settings=settings,
             users=self.users,
             shared_metadata=SharedMetadata(driver.core, context, blocking=blocking, router=router),
@@ -478,6 +483,7 @@ class DataNode(Server):
     async def load(self) -> None:
         try:
             await self.loader.load()
+            self._protection.on_data_loaded(has_keys=any(map(len, self.keyspace.databases)))
         except DamageError as error:
             core = self._cluster and self._cluster.core
             if not (self.state.is_replica or (core and core.copies.holders(core.myself)[1:])):

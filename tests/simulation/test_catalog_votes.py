@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -184,3 +185,59 @@ def test_change_that_a_restored_volume_has_undone_is_a_problem_until_the_next_on
     assert b"a majority has lost" in first.call("CATALOG", "STATUS")[1][0]
     first.call("CATALOG", "SET", "users", "")
     assert first.call("CATALOG", "STATUS")[1] == []
+
+
+def protect_saved_key(world: World, *change: str) -> Node:
+    """Return a replica whose snapshot is older than the cluster's password."""
+    primary, replica, _ = world.data_nodes
+    primary.call("SET", "key", 1)
+    settle(world)
+    replica.call("CONFIG", "SET", "save", "")
+    replica.call("SAVE")
+    primary.call("CATALOG", "SET", *change)
+    world.access = replace(world.access, password="secret")
+    return replica
+
+
+def lose_both_files(node: Node) -> None:
+    node.machine.cut_power()
+    for path in (CATALOG_FILE, NODES_FILE):
+        put_file(node.machine.disk, path, None)
+
+
+def can_restart(world: World, node: Node, *arguments: str) -> bool:
+    node.machine.cut_power()
+    node.arguments += arguments
+    node.may_exit, node.is_supervised = True, False
+    node.start()
+    wait_for(world, lambda: node.is_ready or not node.is_running)
+    return node.is_ready
+
+
+@pytest.mark.parametrize("change", [("requirepass", "secret"), ("users", "user default on >secret ~* &* +@all")])
+@pytest.mark.parametrize("loss", ["files", "reset", "standalone"])
+@simulated(topology="cluster", shards=1, replicas=2, persistence="rdb")
+def test_protected_keys_need_a_password_without_the_catalog(world: World, loss: str, change: tuple[str, str]) -> None:
+    node = protect_saved_key(world, *change)
+    if loss == "files":
+        lose_both_files(node)
+    elif loss == "reset":
+        node.call("CLUSTER", "RESET")
+    else:
+        node.arguments += ["--cluster-enabled", "no"]
+    assert not can_restart(world, node)
+    assert can_restart(world, node, "--requirepass", "secret") and node.call("DBSIZE") == 1
+    assert not can_restart(world, node, "--requirepass", "")
+
+
+@pytest.mark.parametrize("removed", ["password", "keys"])
+@simulated(topology="cluster", shards=1, replicas=2, persistence="rdb")
+def test_protection_ends_with_the_password_or_the_keys(world: World, removed: str) -> None:
+    node = protect_saved_key(world, "requirepass", "secret")
+    if removed == "password":
+        node.call("CATALOG", "SET", "requirepass", "")
+    else:
+        put_file(node.machine.disk, "/data/dump.rdb", None)
+    lose_both_files(node)
+    assert can_restart(world, node)
+    assert read_file(node.machine.disk, "/data/dump.rdb.protected") is None

@@ -21,6 +21,7 @@ from ..secret import REMEDY
 from ..streams import BusStreams
 from .channel import Channel
 from .model import CHANGE_TIMEOUT_MS, HISTORY_MAX, Catalog, Change, Holding, Writes
+from .protection import ProtectionMarker
 from .store import CatalogStore
 
 log = logging.getLogger("pyredis")
@@ -60,6 +61,7 @@ class LocalCatalog:
         driver: CoreDriver,
         store: CatalogStore,
         *,
+        marker: ProtectionMarker,
         reactor: Reactor,
         streams: BusStreams,
         on_learned: Callable[[], None],
@@ -71,6 +73,7 @@ class LocalCatalog:
         self._streams = streams
         self._core = driver.core
         self._store = store
+        self._marker = marker
         self._on_learned = on_learned
         self._held = store.saved
         """It is ahead of the store only while the disk fails."""
@@ -118,6 +121,7 @@ class LocalCatalog:
         """Return the problem, if any."""
         try:
             self._store.save(self._held)
+            self._marker.on_catalog_saved(self.catalog)
         except OSError as error:
             return f"cannot save the catalog: {error.strerror}"
         if self._core.myself.record.catalog != self._held.stamp:

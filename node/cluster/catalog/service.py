@@ -25,6 +25,7 @@ from ..streams import BusStreams
 from .local import FROZEN, NOT_CAUGHT_UP, LocalCatalog, Plan
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
 from .model import BACKUP, REPLY_TIMEOUT_MS, SETTING, Catalog, Holding, Writes
+from .protection import ProtectionMarker
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
 
@@ -69,6 +70,7 @@ class CatalogService:
         reactor: Reactor,
         streams: BusStreams,
         store: CatalogStore,
+        marker: ProtectionMarker,
         settings: SharedSettings,
         users: Users,
         shared_metadata: SharedMetadata,
@@ -81,7 +83,9 @@ class CatalogService:
         self._reactor = reactor
         self._settings = settings
         self._metadata = shared_metadata
-        self._local = LocalCatalog(driver, store, reactor=reactor, streams=streams, on_learned=self._on_learned)
+        self._local = LocalCatalog(
+            driver, store, marker=marker, reactor=reactor, streams=streams, on_learned=self._on_learned
+        )
         self._requests, self._unstarted = trio.open_memory_channel[_Request](2 * PENDING_MAX)
         self._admin_queue, self._metadata_queue = _Queue(), _Queue()
         self._logged_history = self.catalog.history
