@@ -167,7 +167,16 @@ class DataNode(Server):
             aof,
             self,
         )
-        self.loader = Loader(context, reactor, functions, rdb, aof, self.replication, self.create_replay_client)
+        self.loader = Loader(
+            context,
+            reactor,
+            functions,
+            rdb,
+            aof,
+            self.replication,
+            self.create_replay_client,
+            rejects_all_commands=self._protection.is_exposed,
+        )
         self.migrate_links = MigrateLinks(self.connector)
         self.before_serving.append(self.loader.prepare)
         self.cron += [self.replication.cron, aof.cron, rdb.cron, self.migrate_links.drop_idle]

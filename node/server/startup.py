@@ -13,7 +13,7 @@ import trio
 
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
-from ..execution.command import CHECK_NOT_LOADING, Command
+from ..execution.command import CHECK_ANY, CHECK_NOT_LOADING, Command
 from ..execution.context import NodeContext
 from ..host.system import HOST
 from ..networking.reactor import Reactor
@@ -46,6 +46,8 @@ class Loader:
     append_only: AppendOnlyFile
     replication: Replication
     create_client: Callable[[], Client]
+    rejects_all_commands: bool
+    """Set if the node may have to refuse the data. During the load, a stranger could otherwise set its own password."""
 
     def __post_init__(self) -> None:
         self._config = self.context.config
@@ -120,7 +122,8 @@ class Loader:
     def _set_loading(self, load: FileLoad | AofLoad | None) -> None:
         """Record the load in progress. While there is one, commands that need data get LOADING."""
         self.loading, self.context.state.is_loading = load, load is not None
-        self.context.admission.toggle(Admission.LOADING, CHECK_NOT_LOADING, _reject, on=load is not None)
+        commands = CHECK_ANY if self.rejects_all_commands else CHECK_NOT_LOADING
+        self.context.admission.toggle(Admission.LOADING, commands, _reject, on=load is not None)
 
     async def load(self) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.

@@ -241,3 +241,15 @@ def test_protection_ends_with_the_password_or_the_keys(world: World, removed: st
     lose_both_files(node)
     assert can_restart(world, node)
     assert read_file(node.machine.disk, "/data/dump.rdb.protected") is None
+
+
+@simulated(topology="cluster", shards=1, replicas=2, persistence="rdb")
+def test_stranger_cannot_take_over_protected_keys_while_they_load(world: World) -> None:
+    lose_both_files(node := protect_saved_key(world, "requirepass", "secret"))
+    world.access = replace(world.access, password=None)
+    node.arguments += ["--key-load-delay", "5000000"]
+    node.start()
+    world.scheduler.sleep(2)
+    for command in ("CATALOG CREATE", "CONFIG SET requirepass mine"):
+        with pytest.raises(NodeRefused, match="LOADING"):
+            node.call(*command.split())

@@ -26,9 +26,8 @@ class ProtectionMarker:
     def __init__(self, config: Config, users: Users, catalog: Catalog) -> None:
         self._config = config
         self._users = users
-        self._has_lost_protection = HOST.exists(self._path) and not (
-            catalog.stamp.version or users.default.needs_password
-        )
+        self.is_exposed = HOST.exists(self._path) and not (catalog.stamp.version or users.default.needs_password)
+        """Whether the data files may have protected keys, although clients need no password."""
 
     @property
     def _path(self) -> PurePath:
@@ -38,7 +37,7 @@ class ProtectionMarker:
         """Record whether the catalog in effect protects the data, or raise OSError."""
         if not catalog.stamp.version:  # After CLUSTER RESET, the data files may still have the cluster's keys.
             return
-        self._has_lost_protection = False
+        self.is_exposed = False
         is_open = self._users.default.is_unrestricted and not self._users.default.needs_password
         if is_open or not Holding(catalog).has_credentials:
             self._remove()
@@ -47,7 +46,7 @@ class ProtectionMarker:
 
     def on_data_loaded(self, *, has_keys: bool) -> None:
         """Raise LoadError if anyone could now read keys that have been protected."""
-        if not self._has_lost_protection:
+        if not self.is_exposed:
             return
         if has_keys:
             raise LoadError(
