@@ -249,7 +249,8 @@ class Resharder:
             )
             self._watch(batch, job.name, set())
             return
-        start_job(connection, batch.slots, batch.target.node_id, self._max_bytes_per_s)
+        may_evict = self._allows_eviction or not batch.source.is_pyredis  # Valkey lacks the option.
+        start_job(connection, batch.slots, batch.target.node_id, self._max_bytes_per_s, may_evict=may_evict)
         self.progress.batches += 1
         self._watch(batch, None, {job.name for job in seen})
         self.progress.keys_moved += batch.key_count

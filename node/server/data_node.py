@@ -208,6 +208,7 @@ class DataNode(Server):
             self.client_eviction,
             self._not_counted_bytes,
             lambda: None if self._migrations is None else self._migrations.reject_incoming(),
+            lambda: self._migrations is not None and self._migrations.forbids_eviction(),
         )
         self.reclaimer = Reclaimer(
             context,

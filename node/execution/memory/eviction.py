@@ -87,6 +87,8 @@ class Eviction:
     """Returns the memory that does not count towards the limit (Redis: freeMemoryGetNotCountedMemory)."""
     on_exhausted: Callable[[], None]
     """Called when memory is over the limit and no key can be evicted."""
+    is_forbidden: Callable[[], bool]
+    """Returns whether a slot migration has asked this node to keep its keys."""
 
     def __post_init__(self) -> None:
         self._config = self.context.config
@@ -103,6 +105,7 @@ class Eviction:
         """A request that was rejected in this iteration. The rest of its pipeline must not evict keys for it."""
         self._next_measurement_ns = 0
         self._is_checking = False
+        self._was_suspended = False
         self._dirty = 0
         self._input_bytes = 0
         """The total input from clients at the last measurement."""
@@ -258,8 +261,11 @@ class Eviction:
 
     # Evicting
 
+    def _is_suspended(self) -> bool:
+        return self.context.expiry_rule.is_importing or self.is_forbidden()
+
     def _has_candidates(self) -> bool:
-        return self._candidates is not None and not self.context.expiry_rule.is_importing and self._candidates.has_any()
+        return self._candidates is not None and not self._is_suspended() and self._candidates.has_any()
 
     def evict_if_needed(self) -> None:
         """If memory may be over the limit, evict for up to one step per write of this iteration."""
@@ -328,8 +334,12 @@ class Eviction:
 
     def _evict(self, has_time: Callable[[], bool]) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
-        if self._candidates is None or self.context.expiry_rule.is_importing:
+        was_suspended, self._was_suspended = self._was_suspended, self._is_suspended()
+        if self._candidates is None or self._was_suspended:
             return False
+        if was_suspended:  # The last measurement may include the keys of a failed migration.
+            self._measure()
+            return True
         keyspace, journal, used_bytes = self._keyspace, self.context.journal, self.allocated.latest
         name, counted = (b"UNLINK", 1) if self._config.lazyfree_lazy_eviction else (b"DEL", 0)
         # Allocations by observers, such as invalidation messages, would distort the measurement.

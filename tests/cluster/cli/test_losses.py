@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.admin.topology import parse_info
 from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
+from pyredis_cluster.resharding import reshard
 
 from .test_cli import create, fail, run, succeed
 
@@ -58,3 +61,20 @@ def test_replica_with_too_low_a_limit_is_neither_promoted_nor_added() -> None:
     succeed("failover", port, "--dry-run", "--allow-eviction")
     succeed("del-node", port, "--keep-process")
     assert "has a maxmemory of 1 " in fail("add-node", f"127.0.0.1:{port}", "--replica")
+
+
+def test_target_keeps_its_keys_if_the_limit_falls_during_a_reshard(monkeypatch: pytest.MonkeyPatch) -> None:
+    create("--nodes", 2, "--replicas", 0, "--set", "maxmemory-policy=allkeys-lru")
+    port, start_job = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, reshard.start_job
+    for tag in "ab":
+        succeed("call", "eval", "for i = 1, 400 do redis.call('setrange', KEYS[1]..i, 20000, 1) end", 1, f"{{{tag}}}")
+
+    def start_under_a_lower_limit(source: AdminConnection, *args: object, **options: object) -> None:
+        used_bytes = int(parse_info(source.call("INFO", "memory").decode())["used_memory"])
+        source.call("CATALOG", "SET", "maxmemory", used_bytes + 5_000_000)
+        start_job(source, *args, **options)
+
+    monkeypatch.setattr(reshard, "start_job", start_under_a_lower_limit)
+    monkeypatch.setattr(reshard, "FAILED_BATCHES_MAX", 1)
+    assert "do not fit" in fail("reshard", "--to", port, "--slots", 8000, "--yes")
+    assert len(succeed("call", "keys", "*").split()) == 800
