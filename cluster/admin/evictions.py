@@ -46,19 +46,23 @@ def _list_memory_losses(
     member: Member, settings: Mapping[str, str | None], *, incoming_bytes: int, unmeasured: str
 ) -> Iterator[Loss]:
     old_bytes, old_policy = int(member.info["maxmemory"]), member.info["maxmemory_policy"]
-    new = _predict_settings(member, {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy}, settings)
-    limit_bytes, policy = int(new["maxmemory"]), new["maxmemory-policy"]
-    used_bytes = int(member.info["used_memory"]) + incoming_bytes
-    starts_evicting = _rank_policy(policy) > _rank_policy(old_policy)
-    if not limit_bytes or (0 < old_bytes <= limit_bytes and not starts_evicting):
+    old_backlog_bytes = int(member.info.get("repl_backlog_size", 0))
+    old = {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy, "repl-backlog-size": str(old_backlog_bytes)}
+    new = _predict_settings(member, old, settings)
+    limit_bytes, policy, backlog_bytes = int(new["maxmemory"]), new["maxmemory-policy"], int(new["repl-backlog-size"])
+    # The backlog counts towards the limit, and any writes fill it in the end.
+    growth_bytes = max(0, backlog_bytes - int(member.info.get("mem_replication_backlog", 0)))
+    used_bytes = int(member.info["used_memory"]) + incoming_bytes + growth_bytes
+    keeps_capacity = old_bytes and old_bytes - old_backlog_bytes <= limit_bytes - backlog_bytes
+    if not limit_bytes or (keeps_capacity and _rank_policy(policy) <= _rank_policy(old_policy)):
         return
     if limit_bytes < used_bytes:
         keys = "restored keys" if incoming_bytes else f"up to {counted(member.key_count, 'key')}"
         effect = "reject writes" if policy == "noeviction" else f"evict {keys}"
         yield Loss(
             Risk.EVICTION,
-            f"{member.address} needs {used_bytes:,} bytes, so with a maxmemory of {limit_bytes:,} bytes "
-            f"(now {old_bytes:,}) and {policy} it would {effect}",
+            f"{member.address} needs {used_bytes:,} bytes, including a repl-backlog-size of {backlog_bytes:,}. "
+            f"With a maxmemory of {limit_bytes:,} bytes (now {old_bytes:,}) and {policy} it would {effect}",
             "Omit --settings" if incoming_bytes else "Give a higher limit with its unit, as in 2gb",
         )
     elif unmeasured:

@@ -247,7 +247,7 @@ class CatalogService:
             "cluster_name": as_text(name.value) if name else "",
             "cluster_backup_max_age_seconds": context.config.cluster_backup_max_age,
         }
-        for setting in ("maxmemory", "maxmemory-policy", "appendonly", "save"):
+        for setting in ("maxmemory", "maxmemory-policy", "repl-backlog-size", "appendonly", "save"):
             fields[f"cluster_unset_{setting.replace('-', '_')}"] = self._settings.own_text(setting)
         if entry := self.catalog.entries.get((BACKUP,)):
             fields["cluster_last_backup_age_seconds"] = max(0, context.clock.real_unix_ms // 1000 - int(entry.value))

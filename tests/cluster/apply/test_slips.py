@@ -143,3 +143,12 @@ def test_plan_warns_if_the_majority_depends_on_one_zone(world: World) -> None:
         node.call("CONFIG", "SET", "availability-zone", zone)
     [warning] = start_runner(world, file_of(world.nodes)).preview(0).warnings
     assert "2 of 3 voters are in zone a" in warning
+
+
+@pytest.mark.parametrize("first", ["maxmemory", "repl-backlog-size"])
+@in_cluster
+def test_backlog_cannot_take_the_memory_of_the_keys(world: World, first: str) -> None:
+    settings = {"maxmemory": "8gb", "repl-backlog-size": "64gb"}
+    start_runner(world, file_of(world.nodes, **{first: settings[first]})).converge()
+    with pytest.raises(LossRefused, match="repl-backlog-size of 68,719,476,736"):
+        start_runner(world, file_of(world.nodes, **settings)).converge()
