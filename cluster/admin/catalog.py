@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -11,11 +11,14 @@ from pyredis_cluster.node.cluster.catalog.model import REPLY_TIMEOUT_MS, USERS
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import AdminConnection, in_parallel
+from .losses import Loss, Risk
 from .topology import Member
 
 NODE_LOGIN = ("masteruser", "masterauth")
 LOGIN_ENTRIES = (USERS, "requirepass", *NODE_LOGIN)
 """The entries that decide who can log in."""
+KEEP_REVOKED = {"REVOKED": "KEEP"}
+"""The option with which the node rejects a change that would restore a revoked login."""
 NAME = "cluster-name"
 SPEC = "cluster-spec"
 """The entry with the desired state, apart from the users and settings."""
@@ -64,6 +67,18 @@ def preview_entries(members: Iterable[Member], values: Mapping[str, str]) -> dic
     words = _send(members, "SET", [*chain.from_iterable(values.items()), "DRYRUN"])
     pairs = zip(words[::2], words[1::2], strict=True)
     return {os.fsdecode(name): None if value is None else os.fsdecode(value) for name, value in pairs}
+
+
+def list_revocation_losses(members: Iterable[Member], values: Mapping[str, str]) -> Iterator[Loss]:
+    """Yield a loss if `set_entries` would restore a revoked login. The change itself reports other rejections."""
+    members = [member for member in members if member.has_catalog]
+    if members and values.keys() & LOGIN_ENTRIES:
+        try:
+            preview_entries(members, {**values, **KEEP_REVOKED})
+        except NodeRefused as error:
+            code, _, problem = error.message.partition(" ")
+            if code == "REVOKED":
+                yield Loss(Risk.REVOCATION, problem, "Check that your users and passwords are up to date")
 
 
 def change_catalog(members: Iterable[Member], subcommand: str, words: Iterable[str]) -> int:

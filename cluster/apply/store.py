@@ -11,7 +11,7 @@ from pyredis_cluster.node.cluster.catalog.model import USERS
 from pyredis_cluster.node.config.table import SECRET_LINES
 
 from ..admin.acl import DEFAULT_USER
-from ..admin.catalog import NAME, SPEC, change_catalog, preview_entries, set_entries
+from ..admin.catalog import NAME, SPEC, change_catalog, list_revocation_losses, preview_entries, set_entries
 from ..admin.durability import SYNC_SETTINGS
 from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
@@ -79,7 +79,11 @@ def plan_store(spec: ClusterSpec, cluster: Observation) -> StoreSpec | None:
         return None
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
     lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
-    losses = *list_setting_losses(cluster.topology, writes), *_list_member_losses(spec, state)
+    losses = (
+        *list_setting_losses(cluster.topology, writes),
+        *_list_member_losses(spec, state),
+        *list_revocation_losses(members, request),
+    )
     return StoreSpec((*lines, "store the desired state"), request, changes, losses, is_partial)
 
 

@@ -22,7 +22,7 @@ from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
-from ..admin.catalog import LOGIN_ENTRIES
+from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
 from ..admin.evictions import list_setting_losses, require_no_evictions
@@ -161,6 +161,7 @@ def load_snapshots(
         require_allowed(_list_displaced_keys(layout, needed), allowed)
         if settings:
             require_allowed(list_setting_losses(layout.topology, settings, needed), allowed)
+            require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
         require_no_evictions(layout.primaries)

@@ -13,9 +13,10 @@ from rich.text import Text
 
 from ..._util.terminal import counted
 from ...admin.acl import describe_differences, list_users
+from ...admin.losses import Risk
 from ...admin.topology import on_each
 from ...local.target import Target
-from ..options import Operator, with_target
+from ..options import Operator, allow_options, with_target
 from .config import change_values
 
 
@@ -32,8 +33,9 @@ def acl() -> None:
     envvar="PYREDIS_CLUSTER_MASTERAUTH",
     help="That user's password, if FILE has only its hash (or PYREDIS_CLUSTER_MASTERAUTH).",
 )
+@allow_options(Risk.REVOCATION)
 @with_target
-def apply(operator: Operator, target: Target, file: IO[bytes], **login: str | None) -> None:
+def apply(operator: Operator, target: Target, file: IO[bytes], allowed: frozenset[Risk], **login: str | None) -> None:
     """Apply the ACL file FILE to all nodes, including those that are down or join later.
 
     Each line has the form `user NAME RULE ...`. Users that are not in the file are deleted, except the default user.
@@ -45,7 +47,7 @@ def apply(operator: Operator, target: Target, file: IO[bytes], **login: str | No
         raise click.ClickException("the file has a user with an empty name: give it a name, or remove its line")
     text = b"\n".join(b" ".join(line.split()) for line in content.splitlines())
     settings = {name: value for name, value in login.items() if value is not None}
-    change_values(operator, target, {USERS: os.fsdecode(text), **settings})
+    change_values(operator, target, {USERS: os.fsdecode(text), **settings}, allowed)
 
 
 @acl.command()

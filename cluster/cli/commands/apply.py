@@ -27,7 +27,7 @@ from .slots import max_rate_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--watch", is_flag=True, help="Keep repairing towards the stored state, without storing the file.")
 @click.option("--wait", "wait_s", type=FiniteRange(0), default=5, show_default=True, help="Seconds to wait for nodes.")
-@allow_options(Risk.DATA, Risk.EVICTION, Risk.MAJORITY)
+@allow_options(Risk.DATA, Risk.EVICTION, Risk.MAJORITY, Risk.REVOCATION)
 @max_rate_option
 @login_options
 @click.pass_obj

@@ -132,7 +132,7 @@ def _record_backup(target: Target, started_s: float) -> None:
 @click.option("--replace", is_flag=True, help="Overwrite existing keys. Other keys are kept.")
 @click.option("--users", is_flag=True, help="Also replace the users and passwords with the backup's.")
 @click.option("--settings", is_flag=True, help="Also apply the backup's other settings.")
-@allow_options(Risk.DATA, Risk.EVICTION)
+@allow_options(Risk.DATA, Risk.EVICTION, Risk.REVOCATION)
 @with_target
 def restore(
     operator: Operator,

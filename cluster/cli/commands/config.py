@@ -14,7 +14,7 @@ from pyredis_cluster.node.config.table import SECRET_LINES, is_per_node
 from ..._util import interrupts
 from ..._util.terminal import counted
 from ...admin.acl import apply_users, find_password, read_users
-from ...admin.catalog import change_catalog, read_status, set_entries
+from ...admin.catalog import KEEP_REVOKED, change_catalog, list_revocation_losses, read_status, set_entries
 from ...admin.durability import wait_for_aof
 from ...admin.evictions import list_setting_losses
 from ...admin.losses import Risk, require_allowed
@@ -73,7 +73,7 @@ def _show_setting(name: str, nodes: Mapping[str, Mapping[str, str]], *, is_secre
 
 @config.command("set", context_settings={"ignore_unknown_options": True})  # A value may be negative.
 @click.argument("words", nargs=-1, required=True, metavar="NAME VALUE [NAME VALUE]...")
-@allow_options(Risk.DATA, Risk.EVICTION)
+@allow_options(Risk.DATA, Risk.EVICTION, Risk.REVOCATION)
 @with_target
 def set_command(operator: Operator, target: Target, words: tuple[str, ...], allowed: frozenset[Risk]) -> None:
     """Change settings on all nodes, including those that are down or join later.
@@ -104,6 +104,7 @@ def change_values(
     with target.lock(), target.read(allow_standalone=True) as topology:
         _show_unreachable(topology)
         require_allowed(list_setting_losses(topology, values), allowed)
+        require_allowed(list_revocation_losses(topology.members.values(), values), allowed)
         first, version = next(iter(topology.members.values())), 0
         with interrupts.deferred():
             if first.is_standalone:
@@ -115,7 +116,8 @@ def change_values(
             elif name := next(filter(is_node_local, values), None):
                 raise _node_local_error(name)
             else:
-                version = set_entries(topology.members.values(), values)
+                condition = {} if Risk.REVOCATION in allowed else KEEP_REVOKED
+                version = set_entries(topology.members.values(), {**values, **condition})
             if target.local is not None and (password := find_password(values)) is not None:
                 target.local.changed_password = password
                 target.local.save()

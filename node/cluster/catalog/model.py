@@ -24,6 +24,8 @@ HISTORY_MAX: Final = 128
 
 USERS: Final = "users"
 """The key `(USERS,)` has all users, as the lines of ACL LIST."""
+REVOKED: Final = "revoked"
+"""`(REVOKED,)` has the digests of the revoked logins, the oldest first."""
 SETTING: Final = "setting"
 """`(SETTING, directive)` has the value as CONFIG GET shows it."""
 METADATA: Final = "metadata"

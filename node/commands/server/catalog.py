@@ -6,6 +6,7 @@ from functools import partial
 
 from ...cluster.catalog.local import Plan
 from ...cluster.catalog.model import BACKUP, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
+from ...cluster.catalog.revocations import plan_revocations
 from ...cluster.catalog.service import CatalogService, Outcome
 from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
@@ -74,11 +75,12 @@ def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes
 
 @node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="server")
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CATALOG SET name value [name value ...] [UNSET names] [IFVERSION version] [NX | DRYRUN] -> integer | array
+    """CATALOG SET name value [name value ...] [UNSET names] [IFVERSION n] [REVOKED KEEP] [NX | DRYRUN] -> varies
 
     Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
     UNSET also unsets some settings, whose names are separated by spaces. IFVERSION fails if the catalog has another
-    version. DRYRUN only returns the names and the values that would be written.
+    version. REVOKED KEEP fails if a revoked login would work again. DRYRUN only returns the names and the values that
+    would be written.
 
     Complexity: O(N) where N is the size of the catalog
     """
@@ -86,6 +88,8 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if (options := [*map(bytes.upper, args[2 + 2 * len(values) :])]) not in ([], [b"NX"], [b"DRYRUN"]):
         raise SyntaxError_
     version = parse_integer(values.pop(b"ifversion")) if b"ifversion" in values else None
+    if (revoked := values.pop(b"revoked", b"").upper()) not in (b"", b"KEEP"):
+        raise SyntaxError_
     if (text := values.pop(USERS.encode(), None)) is not None:
         _require_local_command(server, client, b"ACL", b"SETUSER")
     if values:
@@ -101,11 +105,11 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         writes = _plan_unset(unset, catalog) | service.users.plan(catalog, client.user.name, file, settings)
         if b"NX" in options and any(key in catalog.entries for key, value in writes.items() if value is not None):
             raise CommandError("The catalog already has one of these entries. Nothing was changed")
-        return writes
+        return writes | plan_revocations(catalog, writes, server.users, may_restore=not revoked)
 
     if b"DRYRUN" in options:
         _require_reader(server, client)
-        writes = plan(service.catalog)
+        writes = {key: value for key, value in plan(service.catalog).items() if key[0] in (SETTING, USERS)}
         return client.resp.bulks([part for key, value in writes.items() for part in (key[-1].encode(), value)])
     actions = [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
     actions += (f"unset {name}" for name in unset)

@@ -152,3 +152,19 @@ def test_backlog_cannot_take_the_memory_of_the_keys(world: World, first: str) ->
     start_runner(world, file_of(world.nodes, **{first: settings[first]})).converge()
     with pytest.raises(LossRefused, match="repl-backlog-size of 68,719,476,736"):
         start_runner(world, file_of(world.nodes, **settings)).converge()
+
+
+@pytest.mark.parametrize("proof", [">old", ">old >new", "nopass", "resetpass"])
+@pytest.mark.parametrize("revocation", ["", "user bob off >old", "user bob on >new"])
+@in_cluster
+def test_outdated_file_restores_a_login_only_with_the_flag(world: World, proof: str, revocation: str) -> None:
+    outdated = file_of(world.nodes, users=f"user bob on {proof}")
+    start_runner(world, outdated).converge()
+    world.nodes[1].call("CATALOG", "SET", "users", revocation)
+    with pytest.raises(LossRefused, match="'bob' could log in again"):
+        start_runner(world, outdated).converge()
+    start_runner(world, file_of(world.nodes, users="user bob on >unused")).converge()
+    with pytest.raises(NodeRefused, match="could log in again"):
+        world.nodes[2].call("CATALOG", "SET", "users", f"user bob on {proof}", "REVOKED", "KEEP")
+    start_runner(world, outdated, allowed={Risk.REVOCATION}).converge()
+    start_runner(world, replace(outdated, replicas=2)).converge()

@@ -60,7 +60,7 @@ def test_stopped_node_gets_revocations_and_passwords() -> None:
     assert "hunter" not in str(events) + succeed("logs")
 
     succeed("kill", others[0])
-    succeed("config", "set", "requirepass", "")
+    succeed("config", "set", "requirepass", "", "--allow-revoked-logins")
     succeed("stop")
     succeed("start", others[0])  # It cannot catch up yet.
     succeed("start")
@@ -142,7 +142,11 @@ def test_backup_has_the_catalog_and_restore_applies_it_on_request() -> None:
     assert "is empty" in run("acl", "apply", "-", answer="").output
     apply_users("user default on >old ~* &* +@all")
     succeed("config", "set", "hz", 30, "requirepass", "new")
-    for options, hz, has_user in (([], 30, False), (["--settings"], 20, False), (["--users"], 20, True)):
+    for options, hz, has_user in (
+        ([], 30, False),
+        (["--settings"], 20, False),
+        (["--users", "--allow-revoked-logins"], 20, True),
+    ):
         succeed("restore", "saved", *options)
         assert (succeed("config", "get", "hz"), "app" in succeed("call", "acl", "users")) == (f"hz {hz}\n", has_user)
     succeed("stop")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.topology import parse_info
@@ -78,3 +80,19 @@ def test_target_keeps_its_keys_if_the_limit_falls_during_a_reshard(monkeypatch: 
     monkeypatch.setattr(reshard, "FAILED_BATCHES_MAX", 1)
     assert "do not fit" in fail("reshard", "--to", port, "--slots", 8000, "--yes")
     assert len(succeed("call", "keys", "*").split()) == 800
+
+
+def test_no_command_restores_a_revoked_login_without_the_flag() -> None:
+    create("--nodes", 1, "--password", "first")
+    for name in ("bob", "ada"):
+        Path(f"{name}.acl").write_text(f"user {name} on >secret")
+        succeed("acl", "apply", f"{name}.acl")
+        succeed("call", "set", "key", name)
+        succeed("backup", name)
+    assert "--allow-revoked-logins" in fail("acl", "apply", "bob.acl")
+    assert "--allow-revoked-logins" in fail("restore", "bob", "--replace", "--users")
+    assert "ada" in succeed("call", "get", "key")
+    succeed("config", "set", "requirepass", "second")
+    for password in ("first", ""):
+        assert "--allow-revoked-logins" in fail("config", "set", "requirepass", password)
+    succeed("acl", "apply", "bob.acl", "--allow-revoked-logins")

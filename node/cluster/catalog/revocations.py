@@ -1,0 +1,56 @@
+"""Remember the logins that have been revoked, so that an outdated file or backup does not bring them back.
+
+A login is an enabled user with one of its passwords. The catalog keeps only a digest of each revoked login.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final
+
+from ...execution.acl.user import User, hash_password
+from ...execution.acl.users import DEFAULT_USER
+from ...protocol.errors import CommandError, as_text
+from .model import REVOKED, SETTING, USERS, Catalog, Writes
+
+REVOKED_MAX: Final = 4096
+_PASSWORD: Final = SETTING, "requirepass"
+_KEYS: Final = (USERS,), _PASSWORD
+
+
+def plan_revocations(catalog: Catalog, writes: Writes, own_users: Iterable[User], *, may_restore: bool) -> Writes:
+    """Return the write that records what `writes` revoke. `own_users` apply if the catalog has no users.
+
+    Raises:
+        CommandError: If a revoked login would work again, unless `may_restore` is set.
+    """
+    if writes.keys().isdisjoint(_KEYS):
+        return {}
+    values: Writes = {(USERS,): b"\n".join(user.line for user in own_users)}
+    values |= {key: catalog.entries[key].value for key in _KEYS if key in catalog.entries}
+    before, after = _find_logins(values), _find_logins(values | writes)
+    old = entry.value.split() if (entry := catalog.entries.get((REVOKED,))) else []
+    # A password in the config file revokes the login without a password too, but leaves no record.
+    restored = (after.keys() - before.keys()) & {*old, _digest(DEFAULT_USER, b"nopass")}
+    if restored and not may_restore:
+        names = ", ".join(sorted({f"'{as_text(after[each])}'" for each in restored}))
+        raise CommandError(f"{names} could log in again with a revoked password, or without a password", "REVOKED")
+    new = [each for each in dict.fromkeys([*old, *before]) if each not in after]
+    return {} if new == old else {(REVOKED,): b" ".join(new[-REVOKED_MAX:])}
+
+
+def _find_logins(values: Writes) -> dict[bytes, bytes]:
+    """Return the user's name by the digest of each login. The rules are not parsed: they may name a missing module."""
+    logins: dict[bytes, bytes] = {}
+    for _, name, *rules in (line.split(b" ") for line in (values[USERS,] or b"").split(b"\n")):
+        proofs = [rule for rule in rules if rule == b"nopass" or rule.startswith(b"#")] or [b"certificate"]
+        if name == DEFAULT_USER and (password := values.get(_PASSWORD)) is not None:
+            proofs = [b"#" + hash_password(password) if password else b"nopass"]
+        if b"on" in rules:
+            logins |= {_digest(name, proof): name for proof in proofs}
+    return logins
+
+
+def _digest(name: bytes, proof: bytes) -> bytes:
+    return sha256(b"%b %b" % (name, proof)).hexdigest()[:16].encode()
