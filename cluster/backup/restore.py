@@ -17,7 +17,13 @@ from contextlib import ExitStack
 import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
-from pyredis_cluster.node.persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
+from pyredis_cluster.node.persistence.rdb.writer import (
+    CLUSTER_ID_AUX,
+    CLUSTER_NAME_AUX,
+    DATASET_BYTES_AUX,
+    LIBRARY_BYTES_AUX,
+)
+from pyredis_cluster.node.protocol.errors import as_text
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump, parse_shebang
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
@@ -28,10 +34,10 @@ from ..admin.durability import describe_replica_shortage
 from ..admin.evictions import list_setting_losses, require_no_evictions
 from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
-from ..admin.topology import Member, Topology
+from ..admin.topology import Member
 from ..admin.values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 from ..errors import NodeRefused, OperatorError
-from .create import Manifest, ShardFile, list_backups, read_manifest, try_read_manifest
+from .create import ShardFile, list_backups, read_manifest, try_read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
 from .retention import can_replace
@@ -61,14 +67,6 @@ def newest_backup(directory: Location, allowed: Collection[Risk] = ()) -> Locati
         problem = f"the newest backup, {chosen}, lacks most keys of at least one shard of {fuller[-1]}"
         require_allowed([Loss(Risk.DATA, problem, "Name the backup that you want")], allowed)
     return chosen
-
-
-def list_overwrite_losses(manifest: Manifest, topology: Topology) -> Iterator[Loss]:
-    """Yield a loss if a cluster has keys, and a backup is of another cluster. One that was rebuilt keeps its name."""
-    for node in (each for each in topology.primaries if each.key_count and each.is_outside(manifest.cluster_id)):
-        if (source := manifest.cluster_name or manifest.cluster_id) != (target := node.cluster_name or node.cluster_id):
-            overwrite = f"this backup of the cluster '{source}' would overwrite keys of the cluster '{target}'"
-            yield Loss(Risk.DATA, overwrite, "Check the address")
 
 
 def check_files(directory: Location, shards: Sequence[ShardFile]) -> None:
@@ -149,7 +147,8 @@ def load_snapshots(
         OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, linked keys
             would be in different slots, or a primary rejects a database or value format or lacks the memory. Later, if
             a node fails, runs out of memory or evicts keys; the keys written until then stay.
-        LossRefused: Before any write, if keys could be evicted, or lost under `settings`, which the caller applies.
+        LossRefused: Before any write, if keys could be evicted, or overwritten with those of another cluster. Also if
+            `settings`, which the caller applies, would lose something.
     """
     with target.read() as layout:
         reject_unfinished_import(layout.primaries)
@@ -158,7 +157,7 @@ def load_snapshots(
         check_replicas(layout)
         needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
         check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
-        require_allowed(_list_displaced_keys(layout, needed), allowed)
+        require_allowed([*_list_overwrite_losses(snapshots, layout), *_list_displaced_keys(layout, needed)], allowed)
         if settings:
             require_allowed(list_setting_losses(layout.topology, settings, needed), allowed)
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
@@ -213,6 +212,16 @@ def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -
                 f"{primary.address} needs about {needed[primary.node_id]:,} bytes for its keys, but its {use.limit} "
                 f"leaves {max(0, free_bytes):,}. Nothing was written. Raise the limit or add shards."
             )
+
+
+def _list_overwrite_losses(snapshots: Sequence[Snapshot], layout: Layout) -> Iterator[Loss]:
+    """Yield a loss if the target has keys, and a file is of another cluster. A rebuilt cluster keeps its name."""
+    for snapshot, node in itertools.product(snapshots, layout.primaries):
+        cluster_id, name = (as_text(snapshot.aux.get(field, b"")) for field in (CLUSTER_ID_AUX, CLUSTER_NAME_AUX))
+        source, target = name or cluster_id, node.cluster_name or node.cluster_id or str(node.address)
+        if node.key_count and cluster_id not in ("", node.cluster_id) and source != target:
+            problem = f"{snapshot.name} is from the cluster '{source}', and would overwrite keys of '{target}'"
+            yield Loss(Risk.DATA, problem, "Check the address")
 
 
 def _list_displaced_keys(layout: Layout, needed: Counter[str]) -> Iterator[Loss]:

@@ -6,7 +6,7 @@ import re
 import shutil
 import tempfile
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import combinations
@@ -15,10 +15,11 @@ from typing import IO, NamedTuple
 
 from pyredis_cluster.gossip.model import nodes_conf
 from pyredis_cluster.gossip.model.errors import CorruptedConfig, NewerConfig
+from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
-from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
+from pyredis_cluster.node.persistence.rdb.writer import CLUSTER_ID_AUX, CLUSTER_NAME_AUX, write_snapshot
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
@@ -179,11 +180,22 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
         yield Loss(Risk.DATA, problem, "If a shard was removed since, add a copy of its directory from before that")
 
 
+def _find_node_directory(directory: Path) -> Path:
+    return directory.resolve().parent if any(directory.glob("*.manifest")) else directory
+
+
+def _read_identity(directory: Path, base_aux: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Prefer the catalog beside an AOF, because the AOF's base may be older than the cluster."""
+    with suppress(OSError, ValueError):
+        (path,) = _find_node_directory(directory).glob(f"*{store.SUFFIX}")
+        return store.read_saved(path).catalog.identity_aux()
+    return {field: base_aux.get(field, b"") for field in (CLUSTER_ID_AUX, CLUSTER_NAME_AUX)}
+
+
 def _read_saved_nodes(directory: Path) -> tuple[list[NodeView], list[str]]:
     """Return the members and the removed IDs in the nodes.conf beside an AOF's directory, if there is exactly one."""
     found = []
-    node_directory = directory.resolve().parent if any(directory.glob("*.manifest")) else directory
-    for path in node_directory.glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
+    for path in _find_node_directory(directory).glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
         with suppress(OSError, ValueError, OperatorError, CorruptedConfig, NewerConfig):
             text = path.read_text()
             if views := parse_cluster_nodes(text.rpartition("\nvars ")[0]):
@@ -229,7 +241,8 @@ def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) 
         if re.fullmatch(rb"\d{1,11}", taken_s := load.aux.get(b"ctime", b"")):
             cutoff.add_base(int(taken_s))
         keyspace, functions = node.keyspace, node.scripting.functions.codes
-        output.writelines(write_snapshot(keyspace, aux=metadata.to_aux(keyspace), functions=functions))
+        aux = metadata.to_aux(keyspace) | _read_identity(directory, load.aux)
+        output.writelines(write_snapshot(keyspace, aux=aux, functions=functions))
         slots = {(each.index, key_slot(key)) for each in filter(len, keyspace.databases) for key in each.keys()}  # noqa: SIM118
         return _Shard(directory, cutoff, node.journal.epoch.shard_id, node.journal.epoch.numbers[0], slots)
 

@@ -387,6 +387,8 @@ class DataNode(Server):
 
     def snapshot_aux(self, *, has_all_keys: bool) -> dict[bytes, bytes]:
         aux = self.replication.snapshot_aux() if self._cluster is None else self._cluster.durability.snapshot_aux()
+        if self.catalog is not None:
+            aux |= self.catalog.catalog.identity_aux()
         if has_all_keys and self.observers.info_fields():  # `restore` must know how much memory the indexes need.
             dataset_bytes = max(0, self.allocated.measure() - self.measure_overhead()["overhead.total"])
             aux |= {DATASET_BYTES_AUX: b"%d" % dataset_bytes, LIBRARY_BYTES_AUX: b"%d" % LibraryMemory.size_bytes}

@@ -16,10 +16,10 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TaskID, TextColum
 
 from ..._util.terminal import counted
 from ...admin.catalog import change_catalog
-from ...admin.losses import Risk, require_allowed
+from ...admin.losses import Risk
 from ...admin.topology import read_topology
 from ...backup.create import read_manifest, take_backup
-from ...backup.restore import ProgressCallback, list_overwrite_losses, newest_backup, read_saved_entries
+from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
 from ...backup.retention import delete_old
 from ...backup.s3 import SCHEME, S3Path
@@ -151,9 +151,6 @@ def restore(
     values = read_saved_entries(chosen, users=True) if users else {}
     values |= read_saved_entries(chosen, users=False) if settings else {}
     manifest = read_manifest(chosen)
-    if replace:
-        with target.read(allow_standalone=True) as topology:
-            require_allowed(list_overwrite_losses(manifest, topology), allowed)
     size = sum(shard.bytes for shard in manifest.shards)
     with loading_bar(operator, size, f"restored from {chosen}") as on_progress:
         warnings = restore_backup(

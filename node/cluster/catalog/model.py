@@ -12,6 +12,7 @@ import msgpack
 from pyredis_cluster.gossip.model.member import NO_CATALOG, CatalogStamp
 
 from ...config.table import SECRET_LINES
+from ...persistence.rdb.writer import CLUSTER_ID_AUX, CLUSTER_NAME_AUX
 from ...protocol.errors import CommandError
 
 SIZE_MAX_BYTES: Final = 24 << 20
@@ -84,6 +85,11 @@ class Catalog(NamedTuple):
         """Return the entries whose keys continue a prefix, by the rest of their keys."""
         size = len(prefix)
         return {key[size:]: entry for key, entry in self.entries.items() if key[:size] == prefix and key[size:]}
+
+    def identity_aux(self) -> dict[bytes, bytes]:
+        """Return the fields that say which cluster a snapshot is from."""
+        name, origin = self.entries.get((SETTING, "cluster-name")), self.stamp.origin
+        return {CLUSTER_ID_AUX: b"%016x" % origin, CLUSTER_NAME_AUX: name.value if name else b""} if origin else {}
 
     def check_size(self) -> None:
         """Raise CommandError if the metadata or the rest is too large."""

@@ -19,6 +19,8 @@ from ...storage.types.base import encode_value
 from ...version import REDIS_VERSION
 
 CHUNK_BYTES: Final = 1 << 16
+CLUSTER_ID_AUX: Final = b"pyredis-cluster-id"
+CLUSTER_NAME_AUX: Final = b"pyredis-cluster-name"
 DATASET_BYTES_AUX: Final = b"pyredis-dataset-bytes"
 LIBRARY_BYTES_AUX: Final = b"pyredis-library-bytes"
 

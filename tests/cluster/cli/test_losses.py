@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -96,3 +97,23 @@ def test_no_command_restores_a_revoked_login_without_the_flag() -> None:
     for password in ("first", ""):
         assert "--allow-revoked-logins" in fail("config", "set", "requirepass", password)
     succeed("acl", "apply", "bob.acl", "--allow-revoked-logins")
+
+
+@pytest.mark.parametrize("options", [("--nodes", 1), ("--standalone",)])
+def test_files_of_a_cluster_replace_only_its_own_keys(options: tuple[object, ...]) -> None:
+    create("--nodes", 1, "--set", "appendonly=yes")
+    succeed("call", "set", "key", "staging")
+    succeed("backup", "saved")
+    succeed("stop")
+    (aof,) = shutil.copytree(DEFAULT_DIRECTORY, Path("copy")).rglob("appendonlydir")
+    commands = [("restore", "saved"), ("import", "saved/shard-0.rdb"), ("import", aof)]
+    succeed("start")
+    for words in commands:
+        succeed(*words, "--replace")
+    succeed("destroy", "--yes")
+    create(*options)
+    succeed("call", "set", "key", "production")
+    for words in commands:
+        assert "would overwrite keys" in fail(*words, "--replace")
+    assert "production" in succeed("call", "get", "key")
+    succeed("import", aof, "--replace", "--allow-data-loss")
