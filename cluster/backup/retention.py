@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from itertools import pairwise
 
 from pyredis_cluster.gossip.model.slot_set import range_mask
 
@@ -29,28 +30,46 @@ def delete_old(
         cluster_id = next((each.cluster_id for _, each in reversed(manifests) if each), "")
     found = [(path, each) for path, each in manifests if each is None or each.cluster_id in ("", cluster_id)]
     kept = [each for _, each in found[-keep:] if each]
+    losses = _find_losses([(path.name, each) for path, each in found if each])
     reasons = []
     for path, old in reversed(found[:-keep]):
-        if Risk.BACKUP in allowed or (old and any(can_replace(new, old) for new in kept)):
+        is_needed = path.name in losses or not (old and any(can_replace(new, old) for new in kept))
+        if Risk.BACKUP in allowed or not (is_needed or path.name in losses.values()):
             delete_backup(path)
         elif old:
             kept.append(old)
-            reasons.append(f"{path} was kept, because every later backup lacks most keys of at least one shard")
+            if is_needed:
+                reasons.append(f"{path} was kept, because the next backup lacks most keys of at least one shard")
         else:
             reasons.append(f"{path} was kept, because its manifest cannot be read")
     if reasons:
         require_allowed([Loss(Risk.BACKUP, "; ".join(reasons), "Restore or delete what was kept")], allowed)
 
 
-def can_replace(new: Manifest, old: Manifest) -> bool:
-    """Return whether `new` has at least half as much data, both in all and in the slots of each old shard.
+def _find_losses(backups: Sequence[tuple[str, Manifest]]) -> dict[str, str]:
+    """Map the name of the last backup before each loss to that of the next backup, which stays as the evidence.
+
+    A later loss of at least as much data supersedes a loss. Otherwise a queue that drains daily would fill the disk.
+    """
+    # 1. A server returns empty. 2. Clients write as many new keys. Only the empty backup still shows the loss.
+    losses: dict[str, str] = {}
+    later: list[Manifest] = []
+    for (next_name, new), (name, old) in pairwise(reversed(backups)):
+        if not can_replace(new, old) and not any(can_replace(each, old, share=1) for each in later):
+            losses[name] = next_name
+            later.append(old)
+    return losses
+
+
+def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
+    """Return whether `new` has at least a share of the old data, both in all and in the slots of each old shard.
 
     Testing for an empty backup is not enough: a single shard may have returned empty, and clients keep writing to it.
     """
     has_counts = all(len(each.key_counts) == len(each.shards) for each in (new, old))
     before, after = (_measure_shards(each, in_keys=has_counts) for each in (old, new))
-    return 2 * sum(after.values()) >= sum(before.values()) and all(
-        2 * sum(after[other] for other in after if other & slots) >= size for slots, size in before.items()
+    return sum(after.values()) >= share * sum(before.values()) and all(
+        sum(after[other] for other in after if other & slots) >= share * size for slots, size in before.items()
     )
 
 

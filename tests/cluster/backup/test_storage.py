@@ -67,11 +67,13 @@ def test_empty_server_displaces_a_backup_only_with_the_flag(
 @pytest.mark.parametrize(
     ("history", "kept"),
     [
-        pytest.param([(90,), (90,), (0,), (3,), (5,)], [1, 4], id="emptied and written to"),
-        pytest.param([(90, 90, 90), (99, 0, 99), (99, 1, 99)], [0, 2], id="one shard emptied"),
+        pytest.param([(90,), (90,), (0,), (3,), (5,)], [1, 2, 4], id="emptied and written to"),
+        pytest.param([(90, 90, 90), (99, 0, 99), (99, 1, 99)], [0, 1, 2], id="one shard emptied"),
         pytest.param([(90, 90, 90), (60,)], [0, 1], id="replaced by a small server"),
-        pytest.param([(90,), (9,), (9,), (0,)], [0, 2, 3], id="two losses"),
-        pytest.param([(90,), (0,), (90,)], [2], id="restored"),
+        pytest.param([(90,), (9,), (9,), (0,)], [0, 1, 2, 3], id="two losses"),
+        pytest.param([(90,), (0,), (50,), (90,), (200,)], [0, 1, 4], id="filled with other keys"),
+        pytest.param([(90,), (0,), (60,), (0,)], [0, 1, 2, 3], id="emptied again"),
+        pytest.param([(90,), (0,)] * 4, [6, 7], id="drained daily"),
         pytest.param([(90,), (30, 30, 30), (45, 45)], [2], id="resharded"),
         pytest.param([(0,), (0,), (0,)], [2], id="always empty"),
     ],
