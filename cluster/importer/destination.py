@@ -198,10 +198,11 @@ class Destination:
                     lane.begin_commit(None)
                     lane.finish_commit()
 
-    def count_keys(self) -> int:
-        """Return how many keys of the shard the target has, apart from checkpoints. O(n)."""
-        batches = (keys for lane in self.lanes for _, keys in self._scan(lane, None))
-        return sum(not key.startswith(CHECKPOINT_PREFIX) for keys in batches for key in keys)
+    def list_keys(self) -> Iterator[tuple[int, bytes]]:
+        """Yield the database and name of each key of the shard that the target has, apart from checkpoints. O(n)."""
+        for lane in self.lanes:
+            for database, keys in self._scan(lane, None):
+                yield from ((database, key) for key in keys if not key.startswith(CHECKPOINT_PREFIX))
 
     def _scan(self, lane: Lane, only_database: int | None) -> Iterator[tuple[int, list[bytes]]]:
         with AdminConnection(lane.connection.address, lane.connection.access) as connection:

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cache, partial
+from itertools import islice
 from operator import itemgetter
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
@@ -35,6 +36,8 @@ from .stream import ReplicationStream
 RETRY_S = 0.25
 FAILED_COPIES_MAX = 5
 """Each copy makes the source fork, so they are not retried forever."""
+SAMPLE_KEYS = 1000
+"""How many imported keys are looked for in the snapshot of an unknown server."""
 LINGER_S = 0.01
 """How long writes are collected for the next batch when the importer has caught up."""
 
@@ -170,7 +173,7 @@ class ShardImport:
                 destination = Destination(self.slots, target, stack)
             start = Position(replid, snapshot_offset, int(snapshot.aux.get(b"repl-stream-db", 0)))
             if obstacle and replid != self._copied_replid:
-                self._require_most_keys(destination)
+                self._require_most_keys(destination, snapshot, primary.info)
             self._copied_replid = replid
             self._copy(snapshot, destination, start)
         elif start is not None and replid == primary.info["master_replid"]:
@@ -235,10 +238,18 @@ class ShardImport:
         while not self._job.may_write.wait(RETRY_S):
             self._check_stopping()
 
-    def _require_most_keys(self, destination: Destination) -> None:
+    def _require_most_keys(self, destination: Destination, snapshot: Snapshot, info: Mapping[str, str]) -> None:
         """Keep what may be the last copy, if the source has restarted empty or is the wrong server."""
-        if (imported := destination.count_keys()) > 2 * self.keys_total:
-            problem = f"{self.name}: a new copy would replace {counted(imported, 'key')} with {self.keys_total:,}"
+        imported, kept = sum(1 for _ in destination.list_keys()), self.keys_total
+        replids = {position.replid for position in destination.positions}
+        if imported and replids and replids.isdisjoint([info["master_replid"], info["master_replid2"]]):
+            # Nothing shows that this is the same server, so its keys may be as many, but others.
+            stride = 1 + imported // SAMPLE_KEYS
+            sample = {*islice(destination.list_keys(), 0, None, stride)}
+            groups = (group for chunk in snapshot.read() for group in chunk.groups if group.is_last)
+            kept = stride * sum((group.database, entry[1]) in sample for group in groups for entry in group.entries)
+        if imported > 2 * kept:
+            problem = f"{self.name}: a new copy would keep only about {kept:,} of {counted(imported, 'key')}"
             require_allowed([Loss(Risk.DATA, problem, "Check the source's address and data")], self._job.allowed)
 
     def _copy(self, snapshot: Snapshot, destination: Destination, position: Position) -> None:

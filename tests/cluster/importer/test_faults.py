@@ -278,7 +278,7 @@ def test_cutover_fails_if_the_source_accepts_a_write_while_the_import_ends(
     assert "may lack writes" in command("import", target, url(source), "--cutover", exit_code=1)
 
 
-def test_empty_source_replaces_the_imported_keys_only_with_the_flag(
+def test_wrong_source_replaces_the_imported_keys_only_with_the_flag(
     processes: Processes, source: ServerProcess, target: LocalCluster, start_import: StartImport
 ) -> None:
     source.call("DEBUG", "POPULATE", 100)
@@ -287,7 +287,10 @@ def test_empty_source_replaces_the_imported_keys_only_with_the_flag(
     importer.wait_until_following([source])
     importer.kill()
     empty = processes.redis_8(**SOURCE_OPTIONS)
-    assert "100 keys with 0" in command("import", target, url(empty), "--cutover", exit_code=1)
+    assert "0 of 100 keys" in command("import", target, url(empty), "--cutover", exit_code=1)
+    empty.call("DEBUG", "POPULATE", 200, "other")
+    assert "0 of 100 keys" in command("import", target, url(empty), exit_code=1)
+    empty.call("FLUSHALL")
     assert contents(source.port).keys() <= contents(*ports_of(target)).keys()
     command("import", target, url(empty), "--allow-data-loss")
     assert not contents(*ports_of(target))
