@@ -1,6 +1,6 @@
 # An image with the node and the CLI. Build it with: docker build -f deploy/Dockerfile -t pyredis-cluster .
 # It expects the secrets of docs/guides/deployment.md in /etc/pyredis. For any other node, use --entrypoint pyredis-node.
-# Use `docker run --init`. As process 1, the shell and Python would ignore a SIGTERM while they start.
+# Use `docker run --init`. Without it, a SIGTERM is lost in the moment in which the shell or `env` starts.
 # This file has been built by podman, but never by the Docker engine.
 FROM python:3.12-slim AS build
 # pip builds the C extension if it finds a compiler, and silently skips it otherwise.

@@ -1,6 +1,10 @@
 #!/bin/sh
 # Run a cluster node with the secrets in /etc/pyredis: start-node.sh PORT [--DIRECTIVE VALUE]...
 set -eu
+# The kernel drops a signal for process 1 unless it is handled or blocked. The node unblocks it once it has a handler.
+trap 'exit 0' TERM
+launcher=
+[ $$ != 1 ] || launcher='env --block-signal=TERM'
 port=${1:?Usage: start-node.sh PORT [--DIRECTIVE VALUE]...}
 shift
 
@@ -9,6 +13,6 @@ password=$(tr -d '\r\n' </etc/pyredis/default.password | od -An -v -tx1 | tr -d 
 : "${password:?/etc/pyredis/default.password is empty or missing}"
 # install.sh may point this link to another release at any time.
 release=$(readlink -f /opt/pyredis)
-exec "$release/bin/pyredis-node" "$release/cluster-node.conf" --tls-port "$port" "$@" - <<END
+exec $launcher "$release/bin/pyredis-node" "$release/cluster-node.conf" --tls-port "$port" "$@" - <<END
 requirepass "$password"
 END

@@ -5,8 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 from importlib.metadata import distribution
+from pathlib import Path
 
 import pytest
+
+from tests.support.requirements import ROOT
+
+from .machines import NAMESPACE_PROGRAMS
 
 pytestmark = pytest.mark.system
 
@@ -30,3 +35,14 @@ def test_sigterm_during_the_imports_stops_the_program(program: str, status: int)
     entry_point = distribution("pyredis-cluster").entry_points[f"pyredis-{program}"].value
     done = subprocess.run([sys.executable, "-c", START_AS_PROCESS_1, entry_point], check=False, timeout=60)
     assert done.returncode == status
+
+
+@pytest.mark.requires(*NAMESPACE_PROGRAMS)
+def test_entry_point_keeps_a_sigterm_until_python_has_started(tmp_path: Path) -> None:
+    script = (ROOT / "deploy/start-node.sh").read_text().replace("/etc/pyredis", ".").replace("/opt/pyredis", ".")
+    (tmp_path / "default.password").write_text("secret")
+    (node := tmp_path / "bin/pyredis-node").parent.mkdir()
+    code = "import os; os.kill(os.getpid(), 15); from pyredis_cluster.node.__main__ import run; run(['missing.conf'])"
+    node.write_text(f"#!{sys.executable}\n{code}")
+    node.chmod(0o755)
+    subprocess.run(["unshare", "-Urpf", "sh", "-c", script, "sh", "6379"], cwd=tmp_path, check=True, timeout=60)
