@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster import testing
 from pyredis_cluster.admin.connections import Access, AdminConnection
+from pyredis_cluster.admin.losses import Risk
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
@@ -91,13 +92,20 @@ def test_backup_is_consistent_and_restores_into_another_layout(
             ended.set()
             counting.join()
         for number in range(3):
-            restore(new.addresses, ACCESS, tmp_path / str(number), replace=True, on_progress=on_progress)
+            restore(
+                new.addresses,
+                ACCESS,
+                tmp_path / str(number),
+                replace=True,
+                on_progress=on_progress,
+                allowed={Risk.DATA},
+            )
             first, second = (int(other.execute_command("GET", key)) for key in (FIRST, SECOND))
             assert first - second in (0, 1), "the backup has a later write without an earlier one"
         with pytest.raises(OperatorError, match="the cluster has keys"):
             restore(new.addresses, ACCESS, tmp_path / "0", replace=False, on_progress=on_progress)
         take_backup(old.addresses, ACCESS, tmp_path / "last", on_progress)
-        restore(new.addresses, ACCESS, tmp_path / "last", replace=True, on_progress=on_progress)
+        restore(new.addresses, ACCESS, tmp_path / "last", replace=True, on_progress=on_progress, allowed={Risk.DATA})
         assert digest(new) == digest(old) != 0
         assert other.execute_command("FCALL", "f", 0) == 1
 

@@ -73,7 +73,7 @@ def test_moves_count_the_index_and_fail_after_evictions(indexed: LocalCluster) -
     assert "do not fit" in run(target, "reshard", "--to", target.port, "--slots", 8192, "--yes", status=1)
     assert not read(target, "evicted_keys")
     goal = Goal(frozenset({target.call("CLUSTER", "MYID").decode()}), tuple(range(8192)))
-    with pytest.raises(OperatorError, match="evicted keys"):
+    with pytest.raises(OperatorError, match=r"do not fit|evicted keys"):  # An index can still grow after a handoff.
         Resharder([Address("127.0.0.1", target.port)], Access(), [goal], lambda _: None).run()
 
 

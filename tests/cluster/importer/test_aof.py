@@ -27,6 +27,11 @@ from tests.support.value_types import CREATE, GROW
 from .support import LIBRARY, SOURCE_OPTIONS, command, contents, fill, ports_of
 
 
+def flush(cluster: LocalCluster) -> None:
+    with ClusterClient.from_url(cluster.url) as client:
+        client.flushall()
+
+
 def write_aof(directory: Path, *files: str) -> Path:
     """Write incremental files, each from commands and annotations that are separated by commas."""
     directory.mkdir(parents=True)
@@ -180,7 +185,8 @@ def test_import_of_only_some_shards_needs_a_flag(cluster: LocalCluster, target: 
     assert not contents(*ports_of(target))
     command("import", target, first, "--allow-data-loss")
     assert {key for _, key in contents(*ports_of(target))} == set(cluster.nodes[0].call("KEYS", "*"))
-    command("import", target, first / "appendonlydir", second, "--replace")
+    flush(target)
+    command("import", target, first / "appendonlydir", second)
 
 
 def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: Path) -> None:
@@ -207,4 +213,5 @@ def test_shard_that_was_removed_since_is_missed(cluster: LocalCluster, target: L
     assert contents(*ports_of(target)) == wanted
     after_s = pass_second()
     cluster.nodes[0].call("FLUSHALL")
-    command("import", target, staying, "--until", after_s, "--replace")
+    flush(target)
+    command("import", target, staying, "--until", after_s)
