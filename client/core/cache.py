@@ -142,6 +142,8 @@ class Tracker:
         self.lock = Lock()
         self.cache = ReplyCache(settings)
         self.feeds: dict[Address, _Feed] = {}
+        self.opening: set[Address] = set()
+        """The nodes whose feed a caller is opening. Otherwise a burst of reads would open one connection each."""
         self._router = router
         self._clock_ms = clock_ms
 
@@ -301,10 +303,19 @@ class CachingOperations(Operations):
         return command.result(request.reply)
 
     def _ensure_feed(self, address: Address) -> Operation[_Feed | None]:
-        """Return a node's feed, opening it if needed."""
+        """Return a node's feed, opening it if needed. Return None if that fails, or if another caller is at it."""
         tracker = self._trackers.get()
         if known := call_locked(tracker.lock, tracker.check_feed, address):
             return known
+        if address in tracker.opening:
+            return None
+        try:
+            tracker.opening.add(address)
+            return (yield from self._open_feed(tracker, address))
+        finally:
+            tracker.opening.discard(address)
+
+    def _open_feed(self, tracker: Tracker, address: Address) -> Operation[_Feed | None]:
         opening = Open(address)
         yield opening
         connection = opening.connection
@@ -324,7 +335,7 @@ class CachingOperations(Operations):
         connection.incoming = connection.incoming[2:]
         tracking = encode_command([b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", client_id])
         feed = call_locked(tracker.lock, tracker.feeds.setdefault, address, _Feed(connection, tracking, sent_ms))
-        if feed.push is not connection:  # another thread or task was faster
+        if feed.push is not connection:  # another thread was faster
             yield Close(connection)
         return feed
 

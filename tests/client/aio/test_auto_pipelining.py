@@ -11,6 +11,7 @@ import redis
 from pyredis_cluster import UnansweredError
 from pyredis_cluster.client.core import multiplexer
 from pyredis_cluster.client.protocol.resp import encode_command
+from redis.cache import CacheConfig
 
 from .stage import Call, Stage
 
@@ -137,6 +138,12 @@ async def test_concurrent_calls_go_out_in_one_write(stage: Stage) -> None:
 async def test_first_calls_open_one_connection_per_node(stage: Stage) -> None:
     await stage.settle(*(stage.start(stage.client.hget, number, number) for number in range(20)))
     assert sorted(link.port for link in stage.links) == [1, 2]
+
+
+@staged(cache_config=CacheConfig())
+async def test_first_cached_reads_open_one_connection_for_invalidations(stage: Stage) -> None:
+    await stage.settle(*(stage.start(stage.client.hget, "b", number) for number in range(20)))
+    assert len(stage.links) == 2
 
 
 @staged(auto_pipelining=False)
