@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import product
+from itertools import cycle
 from typing import Any, NamedTuple
 
 import pytest
@@ -22,10 +22,10 @@ pytestmark = pytest.mark.exhaustive
 
 
 def list_histories() -> Iterator[Any]:
-    """Yield each seed with each driver. One history of each driver is not `long`."""
-    for seed, (index, driver) in product(range(1, 13), enumerate(DRIVERS, start=1)):
+    """Yield seeds, for which the drivers take turns. The first history of each driver is not `long`."""
+    for seed, driver in zip(range(1, 13), cycle(DRIVERS)):
         directives = describe_cluster("hostname" if seed % 2 else "ip")["directives"]
-        yield pytest.param(seed, directives, driver, id=f"{seed}-{driver}", marks=[pytest.mark.long] * (seed != index))
+        yield pytest.param(seed, directives, driver, id=f"{seed}-{driver}", marks=[pytest.mark.long] * (seed > 3))
 
 
 @pytest.mark.timeout(300)

@@ -43,7 +43,7 @@ class History:
         self._resting: set[Contract] = set()
         """Those that have recovered and wait for the others. Their steps would only cost time."""
         patch("pyredis_cluster.client.core.routing.REPLICAS_AGE_MAX_MS", REPLICAS_AGE_MAX_MS).start()
-        if world.seed % 3 == 0:
+        if world.seed % 4 == 3:
             world.add_machine("silent").is_on = False
             self._application.seed_hosts.insert(0, "silent")
 
