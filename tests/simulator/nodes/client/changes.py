@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from random import Random
 
 from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.gossip.model.slot_set import mask_of, slots_of
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..machine.network import StreamSocket
@@ -32,7 +33,7 @@ def _choose_move(world: World, rng: Random) -> tuple[list[int], Node, Node]:
 
 def move_atomically(world: World, rng: Random) -> Iterator[None]:
     slots, source, target = _choose_move(world, rng)
-    lowest = (source.core.myself.owned & -source.core.myself.owned).bit_length() - 1
+    lowest = next(slots_of(source.core.myself.owned & ~mask_of(map(key_slot, TAGS))))
     ranges = [each for each in sorted({lowest, *slots}) for _ in range(2)]
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.core.myself.id)
     yield
