@@ -11,8 +11,9 @@ from redis.exceptions import RedisClusterException, RedisError
 from ..core.operations import Operation
 from ..core.plans import Command
 from ..core.transactions import TransactionState
-from ..exceptions import to_public_error
-from ..protocol.errors import ClientError
+from ..exceptions import UnansweredError, to_public_error
+from ..protocol.command_table import COMMAND_TABLE, find_spec
+from ..protocol.errors import ClientError, ResponseError
 from ..protocol.resp import Argument
 from .commands import MultiSlotCommands
 from .modules import ModuleNamespaces
@@ -159,13 +160,22 @@ class CommandQueue(MultiSlotCommands, ModuleNamespaces):
             operations.invalidate(queue)
         for index, result in enumerate(results):
             if isinstance(result, ClientError):
-                error = results[index] = to_public_error(result)
+                error = to_public_error(result)
                 if raise_on_error:
+                    if isinstance(error, UnansweredError):  # The caller can only retry the whole pipeline.
+                        error.maybe_applied |= any(map(_may_have_written, queue, results))
                     error.args = (
                         f"Command # {index + 1} ({_format_command(queue[index])}) of pipeline caused error: {error}",
                     )
                     raise error
+                results[index] = error
         return results
+
+
+def _may_have_written(command: Command, result: Any) -> bool:
+    spec = find_spec(command.args, COMMAND_TABLE)
+    is_unanswered = isinstance(result, ClientError) and not isinstance(result, ResponseError)
+    return not (spec and spec.repeatable) and (not is_unanswered or getattr(result, "maybe_applied", False))
 
 
 def _format_command(command: Command) -> str:
