@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable
 from copy import copy
-from math import inf
 from threading import get_ident
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from ..core.effects import Batch, Confirm
 from ..protocol.errors import ClientError, RequestTimeoutError
@@ -18,6 +17,10 @@ from ..transport.socket_stream import Address
 from .backend import Backend, Future, Loop, wake
 from .pool import check_health, open_wire
 from .wire import AsyncWire
+
+POLL_MS: Final = 50
+"""WAIT blocks a shared connection only this long at a time. Cancelling a longer one would mean closing the connection,
+and then no other task could confirm the writes that it has made there."""
 
 
 class _Lane:
@@ -92,12 +95,55 @@ class _Lane:
         return wire
 
 
+class _Poll(NamedTuple):
+    """The reply to a short WAIT or WAITAOF. It covers all that its lane has carried before `swaps` swaps."""
+
+    reply: Any
+    swaps: int
+
+
 class _Node:
-    """The lanes to one node. Calls use `active`. They get to use the other one only while `confirm` needs theirs."""
+    """The two lanes to one node. Calls use `active`, and WAIT uses `standby`, so that it holds up no call.
+
+    WAIT covers only the writes of its own connection. It therefore has to visit both lanes, and swaps them to do so.
+    """
 
     def __init__(self, options: ClientOptions, backend: Backend, wires: Iterable[AsyncWire | None]) -> None:
         self.active, self.standby = (_Lane(options, backend, wire) for wire in wires)
-        self.confirming = backend.create_semaphore(1)
+        self._timeout_ms = options.request_timeout_ms + POLL_MS
+        self._swaps = 0
+        self._turn = backend.create_semaphore(1)
+        self._polls: dict[tuple[_Lane, tuple[bytes, ...]], _Poll] = {}
+        """The latest, by lane and by the command without its timeout."""
+
+    async def confirm(self, effect: Confirm, loop: Loop) -> None:
+        swaps = self._swaps
+        for lane in [lane for lane in (self.standby, self.active) if lane.wire is not None]:
+            while True:
+                reply = await self._poll_in_turn(lane, effect, swaps, loop)
+                if effect.is_final(reply, clock.monotonic() * 1000):
+                    break
+            effect.replies.append(reply)
+
+    async def _poll_in_turn(self, lane: _Lane, effect: Confirm, swaps: int, loop: Loop) -> Any:
+        """Return a lane's next reply or ClientError. Concurrent callers share a poll if it covers their writes."""
+        seen = self._polls.get(key := (lane, tuple(effect.args[:-1])))
+        if not await self._turn.take(self._timeout_ms):
+            return RequestTimeoutError(f"another WAIT or WAITAOF got no reply within {self._timeout_ms:.0f} ms")
+        try:
+            poll = self._polls.get(key)
+            if poll and poll.swaps >= swaps and (poll is not seen or effect.is_reached(poll.reply)):
+                return poll.reply
+            if lane is self.active:
+                self.active, self.standby, self._swaps = self.standby, lane, self._swaps + 1
+            poll_ms = max(1, min(POLL_MS, effect.deadline_ms - clock.monotonic() * 1000))
+            batch = Batch(effect.address, encode_command([*effect.args[:-1], b"%d" % poll_ms]), 1, self._timeout_ms)
+            while not await lane.try_exchange(batch, loop):
+                pass
+            poll = self._polls[key] = _Poll(batch.error or batch.replies[0], self._swaps)
+            return poll.reply
+        finally:
+            self._turn.put(True)
 
 
 class SharedConnections:
@@ -124,32 +170,8 @@ class SharedConnections:
             pass
 
     async def confirm(self, effect: Confirm) -> None:
-        """Perform the `Confirm` effect. The lanes are swapped twice, so WAIT visits both and holds up no other call."""
-        node, loop = self._get_node(effect.address), self._backend.get_loop()
-        limit_ms = self._options.request_timeout_ms
-
-        def get_left_ms() -> float:
-            return max(1.0, effect.deadline_ms - clock.monotonic() * 1000)
-
-        if not await node.confirming.take(get_left_ms() + limit_ms):
-            effect.replies.append(RequestTimeoutError("an earlier WAIT or WAITAOF of this client has not returned"))
-            return
-        try:
-            for _ in range(2):
-                if node.standby.wire is not None:
-                    left_ms = get_left_ms()
-                    payload = encode_command([*effect.args[:-1], b"%d" % (0 if left_ms == inf else left_ms)])
-                    batch = Batch(effect.address, payload, 1, left_ms + limit_ms)
-                    while not await node.standby.try_exchange(batch, loop):
-                        pass
-                    effect.replies.append(batch.error or batch.replies[0])
-                node.active, node.standby = node.standby, node.active
-        except BaseException:
-            if node.standby.wire is not None:  # The node may block it forever.
-                node.standby.wire.retire()
-            raise
-        finally:
-            node.confirming.put(True)
+        """Perform the `Confirm` effect."""
+        await self._get_node(effect.address).confirm(effect, self._backend.get_loop())
 
     def retain(self, addresses: Iterable[Address]) -> None:
         """Close the connections to all nodes except `addresses`, once their present callers have finished."""

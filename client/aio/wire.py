@@ -126,9 +126,9 @@ class AsyncWire(Wire):
     def _on_readable(self) -> None:
         multiplexer = self.multiplexer
         try:
-            self.receive()
+            size = self.receive()
             multiplexer.on_progress(clock.monotonic() * 1000)
-            self._expects_neighbors = multiplexer.deliver(self._decoder.next_reply) > 1
+            self._expects_neighbors = multiplexer.deliver(self._decoder.next_reply, size) > 1
         except ConnectionLostError:
             return
         except ProtocolViolationError as error:

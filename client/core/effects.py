@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from operator import ge
 from typing import Any, Final
 
 from ..protocol.errors import ClientError
@@ -63,7 +64,7 @@ class Exchange:
 class Confirm:
     """Run WAIT or WAITAOF on each shared connection to a node, and collect each reply or ClientError in `replies`.
 
-    These commands cover only the writes of their own connection. Their timeout becomes the time until `deadline_ms`.
+    These commands cover only the writes of their own connection. The driver repeats them until the reply is final.
     A driver that shares no connections ignores this effect.
     """
 
@@ -71,6 +72,14 @@ class Confirm:
     args: Sequence[bytes]
     deadline_ms: float
     replies: list[Any] = field(default_factory=list)
+
+    def is_reached(self, reply: Any) -> bool:
+        """Return whether a reply confirms as many copies as the command has asked for."""
+        counts = reply if isinstance(reply, list) else [reply]
+        return not isinstance(reply, ClientError) and all(map(ge, counts, map(int, self.args[1:-1])))
+
+    def is_final(self, reply: Any, now_ms: float) -> bool:
+        return isinstance(reply, ClientError) or now_ms >= self.deadline_ms or self.is_reached(reply)
 
 
 @dataclass(slots=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from itertools import islice
 from math import inf
 from typing import Any, Final, Protocol
 
@@ -15,8 +16,12 @@ from ..protocol.errors import ConnectionLostError, ProtocolViolationError, Reque
 from ..protocol.resp import INCOMPLETE, PushNotification
 from .effects import Batch
 
-IN_FLIGHT_MAX: Final = 1024
-"""The most batches that are sent and unanswered. The callers of any further batches wait, in order."""
+# The window is the number of batches that may be sent and unanswered. The callers of further batches wait, in order.
+# A node buffers the replies to all of them, and may evict keys to do so. So the window follows the size of the replies.
+WINDOW_MIN: Final = 8
+WINDOW_MAX: Final = 1024
+WINDOW_AFTER_IDLE_MAX: Final = 128
+WINDOW_REPLY_BYTES: Final = 4 * 1024 * 1024
 WRITE_BYTES: Final = 256 * 1024
 """No further batch joins a write of this size."""
 ABANDONED_TIMEOUT_MS: Final = 1000.0
@@ -44,6 +49,9 @@ class Multiplexer:
         self.progress_ms = -inf
         self._unsent: OrderedDict[Batch, Waiter] = OrderedDict()
         self._in_flight: deque[tuple[Batch, Waiter]] = deque()
+        self._window = WINDOW_AFTER_IDLE_MAX
+        self._received_bytes = 0
+        """What has arrived since a batch last finished."""
         self._rest: memoryview | None = None
         """What the socket did not accept of the batches in flight."""
 
@@ -59,7 +67,7 @@ class Multiplexer:
 
     @property
     def wants_write(self) -> bool:
-        return self._rest is not None or (bool(self._unsent) and len(self._in_flight) < IN_FLIGHT_MAX)
+        return self._rest is not None or (bool(self._unsent) and len(self._in_flight) < self._window)
 
     def submit(self, batch: Batch, waiter: Waiter, now_ms: float) -> None:
         """Queue a batch for the next write."""
@@ -79,13 +87,16 @@ class Multiplexer:
         unsent, in_flight = self._unsent, self._in_flight
         if not in_flight:
             self.progress_ms = now_ms
-        payloads, size = [], 0
-        while unsent and size < WRITE_BYTES and len(in_flight) < IN_FLIGHT_MAX:
-            batch, waiter = entry = unsent.popitem(last=False)
+        payloads, size, taken = [], 0, 0
+        for batch, waiter in islice(unsent.items(), max(0, self._window - len(in_flight))):
+            taken += 1
             if not waiter.done():
-                in_flight.append(entry)
+                in_flight.append((batch, waiter))
                 payloads.append(batch.payload)
-                size += len(batch.payload)
+                if (size := size + len(batch.payload)) >= WRITE_BYTES:
+                    break
+        for _ in range(taken):  # Last, so that `fail` still finds every waiter if a signal handler raises in between.
+            unsent.popitem(last=False)
         return b"".join(payloads)
 
     def put_back(self, rest: memoryview, *, is_committed: bool) -> None:
@@ -93,17 +104,18 @@ class Multiplexer:
         in_flight, size = self._in_flight, len(rest)
         # Batches of which no byte was sent return to the queue. One without a payload was abandoned while half sent.
         while not is_committed and in_flight and 0 < len(in_flight[-1][0].payload) <= size:
-            batch, waiter = in_flight.pop()
+            batch, waiter = in_flight[-1]
             size -= len(batch.payload)
             self._unsent[batch] = waiter
             self._unsent.move_to_end(batch, last=False)
+            in_flight.pop()
         self._rest = rest[:size] if size else None
 
     def on_progress(self, now_ms: float) -> None:
         """Restart the timeouts, because bytes have arrived or a full socket has drained."""
         self.progress_ms = now_ms
 
-    def deliver(self, next_reply: Callable[[], Any]) -> int:
+    def deliver(self, next_reply: Callable[[], Any], new_bytes: int) -> int:
         """Pass all complete replies to their batches, and return how many batches have finished.
 
         Raises:
@@ -118,10 +130,15 @@ class Multiplexer:
             batch, waiter = in_flight[0]
             batch.replies.append(reply)
             if len(batch.replies) == batch.count:
-                in_flight.popleft()
-                finished += 1
                 if not waiter.done():
                     waiter.set_result(None)
+                in_flight.popleft()
+                finished += 1
+        self._received_bytes += new_bytes
+        if finished:
+            fitting, self._received_bytes = WINDOW_REPLY_BYTES * finished // self._received_bytes, 0
+            limit = WINDOW_MAX if in_flight or self._unsent else WINDOW_AFTER_IDLE_MAX
+            self._window = limit if fitting > limit else max(WINDOW_MIN, fitting)
         return finished
 
     def expire(self, now_ms: float) -> float:

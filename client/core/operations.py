@@ -396,14 +396,15 @@ class Operations:
     def execute(self, command: Command) -> Operation[Any]:
         """Run a command and return its result, or raise ClientError."""
         plan = yield from self.plan(command)
-        yield from self._run_wait(plan.requests) if is_wait(command) else self.run(plan.requests)
+        started_ms = self.clock_ms()
+        yield from self.run(plan.requests)
+        if is_wait(command):
+            yield from self._confirm_shared_writes(plan.requests, started_ms)
         return plan.result()
 
-    def _run_wait(self, requests: list[Request]) -> Operation[None]:
-        """Run WAIT or WAITAOF on a pooled connection and on the shared ones, and keep the least that any confirms."""
+    def _confirm_shared_writes(self, requests: list[Request], started_ms: float) -> Operation[None]:
+        """Repeat an answered WAIT or WAITAOF on the shared connections, and keep the least that any confirms."""
         # 1. SET runs on a shared connection. 2. WAIT runs on another, which has written nothing, and returns at once.
-        started_ms = self.clock_ms()
-        yield from self.run(requests)
         for request in requests:
             if request.target is not None and not isinstance(request.reply, ClientError):
                 shared = Confirm(request.target, request.args, started_ms + request.extra_ms)
@@ -443,7 +444,11 @@ class Operations:
                 stages[-1] += plan.requests
         if self.router.uses_replicas:
             pin_dependent_reads(plans)
+        started_ms = self.clock_ms()
         yield from self.run(*stages)
+        for plan in plans:
+            if is_wait(plan.command):
+                yield from self._confirm_shared_writes(plan.requests, started_ms)
         return [plan.outcome() for plan in plans]
 
     def run(self, *stages: list[Request]) -> Operation[None]:

@@ -45,7 +45,7 @@ class PushConnection:
         """Read from the socket once and decode the complete messages."""
         wire = self.wire
         try:
-            self.has_activity = wire.receive() or self.has_activity
+            self.has_activity |= wire.receive() > 0
             while (message := wire.next_message()) is not INCOMPLETE:
                 self.incoming.append(message)
         except ClientError as error:

@@ -181,18 +181,18 @@ class Wire:
         """Return the next buffered reply or push message, or INCOMPLETE."""
         return self._decoder.next_reply()
 
-    def receive(self) -> bool:
-        """Feed up to RECEIVE_BYTES to the decoder, and return whether there was any data."""
+    def receive(self) -> int:
+        """Feed up to RECEIVE_BYTES to the decoder, and return how many bytes there were."""
         try:
             data = self._own_socket().recv(RECEIVE_BYTES)
         except BlockingIOError:
-            return False
+            return 0
         except OSError as error:
             raise self.close_as_lost(error) from error
         if not data:
             raise self.close_as_lost(None)
         self._decoder.feed(data)
-        return True
+        return len(data)
 
     def is_stale(self) -> bool:
         """Return whether an idle wire is closed or has unsolicited data."""

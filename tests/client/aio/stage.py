@@ -43,10 +43,12 @@ class Link(socket.socket):
         self.port = port
         self.room = EVERYTHING
         self.writes: list[bytes] = []
-        self.commands: list[list[bytes]] = []
         self._stage = stage
         self._decoder = ReplyDecoder()
         self._output = b""
+        self._replicated_s = 0.0
+        """When the replica has this connection's last write."""
+        self._wait_ends_s: float | None = None
 
     def setsockopt(self, *_: Any) -> None:
         pass
@@ -61,22 +63,31 @@ class Link(socket.socket):
         return len(self.writes[-1])
 
     def execute(self, count: int = EVERYTHING) -> None:
-        while count and (command := self._decoder.next_reply()) is not INCOMPLETE:
+        while count and self._try_unblock() and (command := self._decoder.next_reply()) is not INCOMPLETE:
             self._output += self._answer(command)
-            self.commands.append(command)
             count -= 1
+
+    def _try_unblock(self) -> bool:
+        now_s = self._stage.now_s
+        if self._wait_ends_s is not None and now_s >= min(self._wait_ends_s, self._replicated_s):
+            self._output += b":%d\r\n" % (now_s >= self._replicated_s)
+            self._wait_ends_s = None
+        return self._wait_ends_s is None
 
     def _answer(self, command: list[bytes]) -> bytes:
         stage, name, token = self._stage, command[0], command[-1]
         if name in (b"CLUSTER", b"CLIENT", b"ASKING", b"PING"):
             return SLOTS if name == b"CLUSTER" else b"+OK\r\n"
-        if name == b"WAIT":  # The replica is stuck, so it has only the writes of a connection without any.
-            return b":%d\r\n" % all(each[0] != b"GETSET" for each in self.commands)
+        if name == b"WAIT":
+            self._wait_ends_s = stage.now_s + int(token) / 1000
+            return b""
         if stage.rng.random() < stage.redirect_rate:
             stage.redirects[token] += 1
             code = stage.rng.choice([b"MOVED", b"ASK"])
             return b"-%b %d 10.0.0.1:%d\r\n" % (code, key_slot(command[1]), 3 - self.port)
         stage.runs[token] += 1
+        if name == b"GETSET":
+            self._replicated_s = stage.replicated_s[token] = stage.now_s + stage.lag_s
         return b"$%d\r\n%b\r\n" % (len(token), token)
 
     def reply(self, size: int = EVERYTHING) -> None:
@@ -103,7 +114,8 @@ class Stage:
     def __init__(self, kind: str, seed: int = 0, **options: Any) -> None:
         self.rng = Random(seed)
         self.now_s = 0.0
-        self.redirect_rate = 0.0
+        self.redirect_rate = self.lag_s = 0.0
+        self.replicated_s: dict[bytes, float] = {}
         self.runs, self.redirects = Counter[bytes](), Counter[bytes]()
         self.links: list[Link] = []
         self.calls: list[Call] = []

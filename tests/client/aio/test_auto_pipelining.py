@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import redis
@@ -36,7 +37,10 @@ async def send(client: Any, commands: list[Command]) -> list[Any]:
     pipe = client.pipeline()
     for command in commands:
         pipe.execute_command(*command)
-    return await pipe.execute(raise_on_error=False)
+    try:
+        return await pipe.execute(raise_on_error=len(commands) == 2)
+    except redis.ResponseError as error:  # Unlike an UnansweredError, it says nothing about the other command.
+        return [error if f"Command # {number} " in str(error) else None for number in (1, 2)]
 
 
 async def run_schedule(stage: Stage, seen: set[str]) -> None:
@@ -48,7 +52,7 @@ async def run_schedule(stage: Stage, seen: set[str]) -> None:
         link = rng.choice(stage.open_links or stage.links)
         match step:
             case "call":
-                tokens = [b"<%d.%d>" % (len(calls), part) for part in range(rng.choice([1, 1, 1, 3]))]
+                tokens = [b"<%d.%d>" % (len(calls), part) for part in range(rng.choice([1, 1, 1, 2, 3]))]
                 commands = [(rng.choice([b"GETSET", b"HGET"]), token, token) for token in tokens]
                 calls.append((stage.start(send, stage.client, commands), commands))
             case "execute":
@@ -89,7 +93,7 @@ def check_outcome(stage: Stage, command: Command, outcome: Any, *, is_alone: boo
         return "answered" if outcome else f"cancelled after {min(runs, 1)} runs"
     assert isinstance(outcome, UnansweredError | redis.exceptions.AskError)
     if not getattr(outcome, "maybe_applied", False):
-        assert name == b"HGET" or not runs
+        assert name == b"HGET" or not runs, repr(outcome)
         return "failed"
     if is_alone and not runs and not stage.redirects[token]:
         payload = encode_command(command)
@@ -114,7 +118,8 @@ def test_each_call_gets_its_own_outcome_in_any_schedule(
     seen = set[str]()
     for seed in seeds:
         print("seed", seed)
-        monkeypatch.setattr(multiplexer, "IN_FLIGHT_MAX", [3, 1000][seed % 2])
+        monkeypatch.setattr(multiplexer, "WINDOW_MIN", 2)
+        monkeypatch.setattr(multiplexer, "WINDOW_REPLY_BYTES", [50, 10_000][seed % 2])
         monkeypatch.setattr(multiplexer, "WRITE_BYTES", [100, 10_000, 10_000][seed % 3])
         options = {"socket_timeout": TIMEOUT_S, "health_check_interval": int(seed % 5 == 0), "backoff_max_ms": 8}
         Stage(kind, seed, **options).run(partial(run_schedule, seen=seen))
@@ -156,7 +161,7 @@ async def test_calls_share_nothing_if_that_is_turned_off(stage: Stage) -> None:
 @staged()
 async def test_callers_wait_while_the_queue_is_full(stage: Stage) -> None:
     link = await stage.warm_up()
-    calls = [stage.start(stage.client.getset, "b", number) for number in range(multiplexer.IN_FLIGHT_MAX + 10)]
+    calls = [stage.start(stage.client.getset, "b", number) for number in range(multiplexer.WINDOW_AFTER_IDLE_MAX + 10)]
     await stage.spin()
     link.execute()
     waiting = [number for number in range(len(calls)) if not stage.runs[b"%d" % number]]
@@ -165,6 +170,19 @@ async def test_callers_wait_while_the_queue_is_full(stage: Stage) -> None:
     await stage.settle()
     assert [number for number, call in enumerate(calls) if call.outcome != b"%d" % number] == waiting[:1]
     assert not stage.runs[b"%d" % waiting[0]]
+
+
+@staged()
+async def test_window_follows_the_size_of_the_replies(stage: Stage) -> None:
+    link = await stage.warm_up()
+    with patch.object(multiplexer, "WINDOW_REPLY_BYTES", 4000):
+        for size, expected in [(1, [1, 127, 172]), (192, [128, *[20] * 8, 12])]:
+            for _ in range(300):
+                stage.start(stage.client.hget, "b", "x" * size)
+            await stage.spin()
+            await stage.settle()
+            assert [write.count(b"HGET") for write in link.writes] == expected
+            link.writes.clear()
 
 
 @staged(socket_timeout=None)
@@ -199,25 +217,34 @@ async def test_commands_that_could_hold_up_others_have_their_own_connections(sta
     assert not link.writes
 
 
-@staged()
-async def test_wait_covers_the_callers_write_on_any_shared_connection(stage: Stage) -> None:
-    async def write_and_wait() -> int:
-        await stage.spin(stage.rng.randrange(100))
-        await stage.client.getset("b", "v")
-        return await stage.client.wait(1, 100)
+async def run_waits(stage: Stage) -> None:
+    rng, client = stage.rng, stage.client
+    stage.lag_s = rng.choice([0.01, 0.2, 1000])
 
-    await stage.settle(*(stage.start(write_and_wait) for _ in range(10)))
-    assert [call.outcome for call in stage.calls] == [0] * 10
+    async def write_and_wait(token: bytes) -> None:
+        started_s = stage.now_s
+        await client.getset("b", token)
+        assert stage.now_s - started_s < 0.1, "a WAIT has held up the write"
+        timeout_ms = rng.choice([100, 1000, 1000] if stage.lag_s != 0.2 else [1000])
+        pipe = client.pipeline().wait(1, timeout_ms)
+        (count,) = await pipe.execute() if rng.random() < 0.3 else [await client.wait(1, timeout_ms)]
+        assert not count or stage.now_s >= stage.replicated_s[token]
+        assert count or stage.lag_s > 1 or timeout_ms == 100
+        assert stage.now_s - started_s < timeout_ms / 1000 + 0.5
+
+    await stage.warm_up()
+    for number in range(20):
+        stage.start(write_and_wait, b"%d" % number)
+        await stage.settle(stage.start(stage.spin, rng.choice([0, 5, 50])))
+        if stage.running and rng.random() < 0.3:
+            stage.running[0].cancel()
+    await stage.settle()
+    assert not [call.outcome for call in stage.calls if isinstance(call.outcome, Exception)]
 
 
-@staged()
-async def test_wait_holds_up_no_other_call(stage: Stage) -> None:
-    link = await stage.warm_up()
-    waiting = stage.start(partial(stage.client.wait, target_nodes=stage.client.get_node_from_key("b")), 1, 0)
-    for _ in range(10):
-        await stage.settle(stage.start(stage.spin), frozen=link)
-    assert link.writes == [encode_command([b"WAIT", b"1", b"0"])]
-    await stage.settle(write := stage.start(stage.client.getset, "b", "v"), frozen=link)
-    assert (write.outcome, waiting.ended_s) == (b"v", None)
-    await stage.settle(later := stage.start(stage.client.wait, 1, 0), waiting)
-    assert (waiting.outcome, later.outcome) == (1, 0)
+@KINDS
+@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 40), marks=pytest.mark.exhaustive)], ids=str)
+def test_wait_covers_the_callers_write_and_holds_up_no_other_call(kind: str, seeds: range) -> None:
+    for seed in seeds:
+        print("seed", seed)
+        Stage(kind, seed).run(run_waits)
