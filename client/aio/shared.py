@@ -8,7 +8,7 @@ from threading import get_ident
 from typing import Any, Final, NamedTuple
 
 from ..core.effects import Batch, Confirm
-from ..protocol.errors import ClientError, RequestTimeoutError
+from ..protocol.errors import ClientError, ConnectionLostError, RequestTimeoutError
 from ..protocol.resp import encode_command
 from ..transport import clock
 from ..transport.options import ClientOptions
@@ -33,6 +33,10 @@ class _Lane:
         self._is_closed = False
         self._waiting: dict[Future, Batch] = {}
         """The callers that wait for the connection. The first is the one that prepares it."""
+
+    @property
+    def is_connected(self) -> bool:
+        return self.wire is not None and not (self.wire.multiplexer.is_idle and self.wire.is_stale())
 
     def get_ready_wire(self) -> AsyncWire | None:
         wire = self.wire
@@ -110,17 +114,19 @@ class _Node:
 
     def __init__(self, options: ClientOptions, backend: Backend, wires: Iterable[AsyncWire | None]) -> None:
         self.active, self.standby = (_Lane(options, backend, wire) for wire in wires)
-        self._timeout_ms = options.request_timeout_ms + POLL_MS
+        self._timeout_ms = options.request_timeout_ms
         self._swaps = 0
         self._turn = backend.create_semaphore(1)
         self._polls: dict[tuple[_Lane, tuple[bytes, ...]], _Poll] = {}
         """The latest, by lane and by the command without its timeout."""
 
     async def confirm(self, effect: Confirm, loop: Loop) -> None:
-        swaps = self._swaps
-        for lane in [lane for lane in (self.standby, self.active) if lane.wire is not None]:
+        swaps, wires = self._swaps, {lane: lane.wire for lane in (self.standby, self.active) if lane.is_connected}
+        for lane, wire in wires.items():
             while True:
                 reply = await self._poll_in_turn(lane, effect, swaps, loop)
+                if lane.wire is not wire:  # A new connection knows nothing about the writes.
+                    reply = ConnectionLostError("a connection was closed before its writes were confirmed")
                 if effect.is_final(reply, clock.monotonic() * 1000):
                     break
             effect.replies.append(reply)
@@ -128,16 +134,17 @@ class _Node:
     async def _poll_in_turn(self, lane: _Lane, effect: Confirm, swaps: int, loop: Loop) -> Any:
         """Return a lane's next reply or ClientError. Concurrent callers share a poll if it covers their writes."""
         seen = self._polls.get(key := (lane, tuple(effect.args[:-1])))
-        if not await self._turn.take(self._timeout_ms):
-            return RequestTimeoutError(f"another WAIT or WAITAOF got no reply within {self._timeout_ms:.0f} ms")
+        left_ms = max(1, effect.deadline_ms - clock.monotonic() * 1000)
+        if not await self._turn.take(timeout_ms := left_ms + self._timeout_ms):
+            return RequestTimeoutError(f"another WAIT or WAITAOF got no reply within {timeout_ms:.0f} ms")
         try:
             poll = self._polls.get(key)
             if poll and poll.swaps >= swaps and (poll is not seen or effect.is_reached(poll.reply)):
                 return poll.reply
             if lane is self.active:
                 self.active, self.standby, self._swaps = self.standby, lane, self._swaps + 1
-            poll_ms = max(1, min(POLL_MS, effect.deadline_ms - clock.monotonic() * 1000))
-            batch = Batch(effect.address, encode_command([*effect.args[:-1], b"%d" % poll_ms]), 1, self._timeout_ms)
+            payload = encode_command([*effect.args[:-1], b"%d" % min(POLL_MS, left_ms)])
+            batch = Batch(effect.address, payload, 1, timeout_ms)
             while not await lane.try_exchange(batch, loop):
                 pass
             poll = self._polls[key] = _Poll(batch.error or batch.replies[0], self._swaps)

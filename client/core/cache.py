@@ -27,7 +27,7 @@ from .effects import Batch, Close, Listen, Open
 from .locking import call_locked
 from .operations import Operation, Operations
 from .plans import Command
-from .routing import Request, Router
+from .routing import Deployment, Request, Router
 
 INVALIDATIONS: Final = b"__redis__:invalidate"
 FLUSHES: Final = frozenset([b"FLUSHALL", b"FLUSHDB", b"SWAPDB"])
@@ -40,13 +40,14 @@ PING_INTERVAL_MS: Final = 100.0
 class Entry:
     """A cached reply, or a placeholder for one that is in flight."""
 
-    __slots__ = ("address", "key", "reply", "slot", "wire")
+    __slots__ = ("address", "expires_ms", "key", "reply", "slot", "wire")
 
     def __init__(self, key: bytes, slot: int, address: Address) -> None:
         self.key = key
         self.slot = slot
         self.address = address
         self.reply: Any = _PENDING
+        self.expires_ms = inf
         self.wire: Wire | None = None
         """The connection that read the reply. The node stops tracking the key when it closes."""
 
@@ -167,7 +168,7 @@ class Tracker:
         self._apply_invalidations(feed := self.feeds[entry.address])
         # 1. The node's machine reboots, and the feed hears nothing. 2. Another client gets the feed's ID.
         # 3. Reads succeed again, but their invalidations go to that client. So the feed itself must answer too.
-        if self._clock_ms() >= min(feed.read_ms, feed.answered_ms) + SILENCE_MAX_MS:
+        if self._clock_ms() >= min(min(feed.read_ms, feed.answered_ms) + SILENCE_MAX_MS, entry.expires_ms):
             return None
         return entry if self.cache.get(name) is entry else None
 
@@ -223,6 +224,9 @@ class Tracker:
             self.cache.drop(name)
         else:
             self.feeds[entry.address].read_ms = sent_ms
+            # 1. A key is missing. 2. Its slot migrates. 3. The key is created on the target, which does not track it.
+            if self._router.deployment is Deployment.CLUSTER and not _shows_key(request.reply):
+                entry.expires_ms = sent_ms + SILENCE_MAX_MS
             entry.wire, entry.reply = request.wire, _copy_reply(request.reply)
 
     def invalidate(self, commands: Iterable[Command]) -> None:
@@ -348,6 +352,13 @@ class CachingOperations(Operations):
 
 def _is_single_key_read(spec: CommandSpec) -> bool:
     return spec.keys is Keys.AT and spec.replica and spec.target is Target.SLOT and spec.last == 0
+
+
+def _shows_key(reply: Any) -> bool:
+    """Return whether a reply proves that its key exists. For a missing key, TYPE returns "none" and TTL returns -2."""
+    if isinstance(reply, list):
+        return any(map(_shows_key, reply))
+    return reply > 0 if isinstance(reply, int) else bool(reply) and reply not in ("none", b"none")
 
 
 def _copy_reply(reply: Any) -> Any:

@@ -396,15 +396,14 @@ class Operations:
     def execute(self, command: Command) -> Operation[Any]:
         """Run a command and return its result, or raise ClientError."""
         plan = yield from self.plan(command)
-        started_ms = self.clock_ms()
-        yield from self.run(plan.requests)
-        if is_wait(command):
-            yield from self._confirm_shared_writes(plan.requests, started_ms)
+        yield from self._run_lone_wait(plan.requests) if is_wait(command) else self.run(plan.requests)
         return plan.result()
 
-    def _confirm_shared_writes(self, requests: list[Request], started_ms: float) -> Operation[None]:
-        """Repeat an answered WAIT or WAITAOF on the shared connections, and keep the least that any confirms."""
+    def _run_lone_wait(self, requests: list[Request]) -> Operation[None]:
+        """Run a WAIT or WAITAOF that is about earlier calls, and keep the least that any connection confirms."""
         # 1. SET runs on a shared connection. 2. WAIT runs on another, which has written nothing, and returns at once.
+        started_ms = self.clock_ms()
+        yield from self.run(requests)
         for request in requests:
             if request.target is not None and not isinstance(request.reply, ClientError):
                 shared = Confirm(request.target, request.args, started_ms + request.extra_ms)
@@ -434,21 +433,24 @@ class Operations:
         if (targets := self._route_simple_pipeline(commands)) is not None:
             return (yield from self._run_simple_pipeline(commands, targets))
         plans = []
-        stages: list[list[Request]] = [[]]
         for command in commands:
-            plan = yield from self.plan(command)
-            plans.append(plan)
+            plans.append((yield from self.plan(command)))  # noqa: PERF401
+        if self.router.uses_replicas:
+            pin_dependent_reads(plans, is_standalone=self.router.is_standalone)
+        stages: list[list[Request]] = [[]]
+        has_written = False
+        for plan in plans:
+            if not has_written and is_wait(plan.command):
+                yield from self.run(*stages)
+                yield from self._run_lone_wait(plan.requests)
+                stages = [[]]
+                continue
+            has_written = has_written or not all(request.repeatable for request in plan.requests)
             if plan.is_barrier:
                 stages += [plan.requests, []]
             else:
                 stages[-1] += plan.requests
-        if self.router.uses_replicas:
-            pin_dependent_reads(plans)
-        started_ms = self.clock_ms()
         yield from self.run(*stages)
-        for plan in plans:
-            if is_wait(plan.command):
-                yield from self._confirm_shared_writes(plan.requests, started_ms)
         return [plan.outcome() for plan in plans]
 
     def run(self, *stages: list[Request]) -> Operation[None]:

@@ -93,12 +93,14 @@ def is_wait(command: Command) -> bool:
     return command.args[0].upper() in (b"WAIT", b"WAITAOF")
 
 
-def pin_dependent_reads(plans: list[Plan]) -> None:
-    """Send reads to the primary if the pipeline also writes to their slot."""
+def pin_dependent_reads(plans: list[Plan], *, is_standalone: bool) -> None:
+    """Send reads to the primary if the pipeline also writes to their slot, or to the one server."""
     writes = [(plan, request) for plan in plans for request in plan.requests if not request.repeatable]
     slots = {request.slot for _, request in writes}
     writes_everywhere = any(plan.is_barrier for plan, _ in writes)
     for plan in plans:
         for request in plan.requests:
-            if writes_everywhere or request.slot in slots or (plan.is_barrier and slots):
+            if is_standalone and writes:  # Like the writes, it has no slot then, which keeps retries in order.
+                request.replica, request.slot = False, None
+            elif writes_everywhere or request.slot in slots or (plan.is_barrier and slots):
                 request.replica = False

@@ -217,6 +217,26 @@ async def test_commands_that_could_hold_up_others_have_their_own_connections(sta
     assert not link.writes
 
 
+@staged()
+async def test_wait_fails_if_a_connection_with_unconfirmed_writes_closes(stage: Stage) -> None:
+    stage.lag_s = 1000
+    await stage.settle(stage.start(stage.client.getset, "b", "v"))
+    call = stage.start(stage.client.pipeline().wait(1, 1000).getset("b", "after").execute)
+    await stage.settle(stage.start(stage.spin, 200))
+    assert not stage.runs[b"after"]
+    await stage.client.aclose()
+    await stage.settle()
+    assert isinstance(call.outcome, UnansweredError)
+
+
+@staged()
+async def test_wait_after_a_write_in_its_pipeline_needs_no_shared_connection(stage: Stage) -> None:
+    link = await stage.warm_up()
+    await stage.settle(call := stage.start(stage.client.pipeline().getset("b", "v").wait(1, 1000).execute))
+    assert call.outcome == [b"v", 1]
+    assert b"WAIT" not in b"".join(link.writes)
+
+
 async def run_waits(stage: Stage) -> None:
     rng, client = stage.rng, stage.client
     stage.lag_s = rng.choice([0.01, 0.2, 1000])

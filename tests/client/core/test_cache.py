@@ -150,9 +150,13 @@ def test_entries_of_a_silent_primary_stop_being_served(nodes: CachingNodes) -> N
     assert nodes.log[-1] == (B, [b"GET", LOW])
 
 
-def test_one_read_renews_all_entries_of_its_node(nodes: CachingNodes) -> None:
+@pytest.mark.parametrize(("reply", "reads"), [(b"1", 3), ([None, 1], 3), (None, 4), (0, 4), ([None], 4), (b"none", 4)])
+def test_one_read_renews_its_nodes_entries_unless_the_key_may_be_missing(
+    nodes: CachingNodes, reply: Any, reads: int
+) -> None:
+    nodes.data[sibling := b"{%b}sibling" % LOW] = reply
     for _ in range(2):
-        for key in (LOW, b"{%b}sibling" % LOW):
+        for key in (LOW, sibling):
             nodes.execute("GET", key)
         nodes.now_ms += SILENCE_MAX_MS
-    assert nodes.reads == 3
+    assert nodes.reads == reads

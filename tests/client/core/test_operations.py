@@ -10,7 +10,7 @@ import pytest
 from pyredis_cluster.client.core.effects import Batch, Confirm, Exchange, Lease, Release, Retain, Sleep
 from pyredis_cluster.client.core.operations import ROUND_REQUESTS_MAX, Operation, Operations
 from pyredis_cluster.client.core.plans import Command
-from pyredis_cluster.client.core.routing import Router
+from pyredis_cluster.client.core.routing import Deployment, Router
 from pyredis_cluster.client.core.transactions import TransactionState
 from pyredis_cluster.client.protocol.errors import (
     ClusterDownError,
@@ -590,3 +590,14 @@ def test_a_transaction_may_publish_to_any_channel() -> None:
     transaction = TransactionState(FakeCluster().operations)
     transaction.check([b"SET", key_in(True), b"v"])
     transaction.check([b"PUBLISH", key_in(False), b"v"])
+
+
+@pytest.mark.parametrize("deployment", [Deployment.CLUSTER, Deployment.SENTINEL])
+def test_pipeline_reads_its_own_write_in_each_deployment_with_replicas(deployment: Deployment) -> None:
+    cluster = FakeCluster(read_from="replica")
+    cluster.slots = [[0, 16383, [b"a", 1], [b"b", 2]]]
+    cluster.run(cluster.operations.connect())
+    cluster.router.deployment = deployment
+    cluster.pipeline(("GET", "k"))
+    cluster.pipeline(("GET", "k"), ("SET", "k", 1), ("GET", "k"))
+    assert [address for address, _ in cluster.log[1:]] == [B, A, A, A]
