@@ -90,6 +90,17 @@ def test_duplicate_datagram_is_dropped() -> None:
                 second.core.receive(message, address(1), second.now_ms)
 
 
+def test_late_answer_does_not_reopen_the_datagrams_after_it() -> None:
+    first, second = pair()
+    first.core.detector.probe(first.core.nodes[B])
+    early = next(message for message in converse(first, second) if message.sender == A)
+    first.core.outbox.send(address(2), Kind.GOSSIP, ())
+    later, *_ = converse(first, second)
+    second.core.replay_protection.mark_verified(second.core.nodes[A], early, address(1))
+    with pytest.raises(Dropped, match="replayed"):
+        second.core.receive(later, address(1), second.now_ms)
+
+
 def test_replay_of_an_earlier_process_has_no_effect() -> None:
     first, second = pair()
     first.core.detector.probe(first.core.nodes[B])
