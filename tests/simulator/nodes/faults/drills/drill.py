@@ -57,7 +57,16 @@ def drills(run: Injection) -> None:
 
 
 def wait_for_recovery(run: Injection) -> None:
-    run.world.wait_until("unavailable", lambda: find_unrecovered(run.world))
+    run.world.wait_until("unavailable", lambda: find_unrecovered(run.world) or _find_late_follower(run))
+
+
+def _find_late_follower(run: Injection) -> str | None:
+    """After a partition, a replica's link stays silent until TCP retransmits, so it may yet leave the in-sync set."""
+    for node in run.world.list_primaries() if run.world.settings.is_cluster else ():
+        owed_ms = [node.core.now_ms - each.owed_since_ms for each in node.core.leadership.followers._followers.values()]
+        if node.core.durability.is_sync and max(owed_ms, default=0) > node.core.config.absence_max_ms / 2:
+            return f"{node} waits for a replica"
+    return None
 
 
 def require(run: Injection, condition: Callable[[], object], problem: str, *, with_load: bool = True) -> None:
