@@ -400,17 +400,12 @@ class Operations:
         return plan.result()
 
     def _run_lone_wait(self, requests: list[Request]) -> Operation[None]:
-        """Run a WAIT or WAITAOF that is about earlier calls, and keep the least that any connection confirms."""
-        # 1. SET runs on a shared connection. 2. WAIT runs on another, which has written nothing, and returns at once.
+        """Run a WAIT or WAITAOF that is about earlier calls, and not about the writes of its pipeline."""
         started_ms = self.clock_ms()
         yield from self.run(requests)
         for request in requests:
-            if request.target is not None and not isinstance(request.reply, ClientError):
-                shared = Confirm(request.target, request.args, started_ms + request.extra_ms)
-                yield shared
-                error = next((reply for reply in shared.replies if isinstance(reply, ClientError)), None)
-                policy = COMMAND_TABLE[request.args[0].upper()].combine
-                request.reply = error or combine_replies(policy, [request.reply, *shared.replies], ())
+            assert request.target is not None
+            request.reply = yield from confirm_shared(request.target, request.args, request.reply, since_ms=started_ms)
 
     def run_script(
         self, sha: bytes, source: bytes, arguments: Sequence[bytes], convert: Converter | None = None
@@ -585,6 +580,18 @@ class Operations:
                     if next_step is Next.LATER:
                         later.append(request)
         return retries, later
+
+
+def confirm_shared(address: Address, args: Sequence[bytes], reply: Any, *, since_ms: float) -> Operation[Any]:
+    """Lower the reply of WAIT or WAITAOF to what the node's shared connections confirm, or return a ClientError."""
+    # 1. SET runs on a shared connection. 2. WAIT runs on another, which has written nothing, and returns at once.
+    if isinstance(reply, ClientError):
+        return reply
+    spec = COMMAND_TABLE[args[0].upper()]
+    shared = Confirm(address, args, since_ms + block_ms(spec, args))
+    yield shared
+    error = next((each for each in shared.replies if isinstance(each, ClientError)), None)
+    return error or combine_replies(spec.combine, [reply, *shared.replies], ())
 
 
 def _serves_transaction(args: Sequence[bytes]) -> bool:

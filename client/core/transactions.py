@@ -16,8 +16,8 @@ from ..protocol.errors import AskError, ClientError, CrossSlotError, MovedError,
 from ..protocol.resp import encode_command
 from .effects import Batch, Exchange, Lease, Release, Sleep
 from .multi import TransactionRequest
-from .operations import CROSS_SLOT, Operation, Operations
-from .plans import Command
+from .operations import CROSS_SLOT, Operation, Operations, confirm_shared
+from .plans import Command, is_wait
 from .routing import ERROR_RULES, Next, Request, last_reply
 
 
@@ -184,10 +184,13 @@ class TransactionState:
         """Run a command now on the watching connection and return its result."""
         self.check(command.args)
         yield from self._claim_remaining_keys([command])
+        started_ms = self._operations.clock_ms()
         try:
             reply = (yield from self._exchange_leased(encode_command(command.args), 1))[0]
         finally:
             self._operations.invalidate([command])
+        if is_wait(command) and self._target is not None:
+            reply = yield from confirm_shared(self._target, command.args, reply, since_ms=started_ms)
         # Callers retry on WatchError, so a script's own output must not become one.
         spec = find_spec(command.args, COMMAND_TABLE)
         if isinstance(reply, (MovedError, AskError)) and not (spec and spec.runs_script):

@@ -246,8 +246,15 @@ async def run_waits(stage: Stage) -> None:
         await client.getset("b", token)
         assert stage.now_s - started_s < 0.1, "a WAIT has held up the write"
         timeout_ms = rng.choice([100, 1000, 1000] if stage.lag_s != 0.2 else [1000])
-        pipe = client.pipeline().wait(1, timeout_ms)
-        (count,) = await pipe.execute() if rng.random() < 0.3 else [await client.wait(1, timeout_ms)]
+        async with client.pipeline() as pipe:
+            match rng.choice(["call", "pipeline", "watch"]):
+                case "call":
+                    count = await client.wait(1, timeout_ms)
+                case "pipeline":
+                    (count,) = await pipe.wait(1, timeout_ms).execute()
+                case "watch":
+                    await pipe.watch("b")
+                    count = await pipe.wait(1, timeout_ms)
         assert not count or stage.now_s >= stage.replicated_s[token]
         assert count or stage.lag_s > 1 or timeout_ms == 100
         assert stage.now_s - started_s < timeout_ms / 1000 + 0.5
