@@ -32,15 +32,19 @@ _PAUSES_SHOWN = 40
 _CAPTURE_DESCRIPTION = "the recorded traffic of that library, replayed on each connection in a database of its own"
 
 
+def _describe_machine() -> str:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return f"{os.cpu_count()} cores of {model[1] if model else platform.machine()}"
+
+
 def render_introduction(info: Mapping[str, Mapping[str, str]], rounds: int) -> str:
     """Describe the versions, the machine and the method, given each server's INFO."""
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return f"""# Benchmarks
 
 `make bench` generates this page. It compares {OURS} {info[OURS]["pyredis_version"]} \
 (Python {platform.python_version()}, C extension {info[OURS]["c_extension"]}) with \
 Redis {info[REDIS]["redis_version"]} and Valkey {info[VALKEY].get("valkey_version", "(unknown version)")}, \
-on {os.cpu_count()} cores of {model[1] if model else platform.machine()}.
+on {_describe_machine()}.
 
 The CPU tables show the server's user and system time per command. Unlike throughput, this depends little on the client
 or on other load. Each server is one process on the same core, by default without cluster mode or persistence. They take
@@ -400,6 +404,7 @@ One process sends {load.READ_SHARE:.0%} GET and {1 - load.READ_SHARE:.0%} SET of
 {SHARDS} shards. Its threads or tasks share one client, and each waits for its reply.
 The nodes share one core, and the client has the other cores. The clients have their default settings, except that
 limits that would fail a call are raised. Versions: {versions}.
+This section ran with Python {platform.python_version()} on {_describe_machine()}.
 
 The first table compares the CPU time per command of the client, with all its threads, and the servers together.
 The best peer is the other client that needs the least on Redis.
