@@ -90,9 +90,8 @@ class ReplayProtection:
 
     def mark_verified(self, node: ClusterNode, message: Message, source: Address) -> None:
         """Accept the sender of `message`, which answers a probe or a challenge, as the current process of `node`."""
-        # A late answer from a process that is already verified must not reopen the numbers that have followed it.
-        node.sequence = max(node.sequence, message.sequence) if node.boot == message.boot else message.sequence
-        node.boot = message.boot
+        node.switch_boot(message.boot)
+        node.sequence = max(node.sequence, message.sequence)  # A late answer must not reopen the numbers after it.
         node.window = WINDOW_MASK
         node.source = source
         node.heard_at_ms = self._clock.now_ms

@@ -55,6 +55,7 @@ UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 pack: Final = msgpack.Packer().pack
 """Like `msgpack.packb`, but twice as fast because it reuses the Packer."""
 
+FORMER_BOOTS_MAX: Final = 16
 NEVER: Final = -inf
 """The timestamp of an event that has not happened. Unlike None, it lets mypyc keep floats unboxed."""
 
@@ -379,6 +380,19 @@ class ClusterNode:
     """When this node last voted for it as a candidate."""
     reserved_epoch: int = 0
     """The highest epoch that this node has granted to it or to a successor. The next successor needs a higher one."""
+    former_sequences: dict[int, int] = field(default_factory=dict)
+    """The last sequence numbers under its most recent other boot IDs."""
+
+    def switch_boot(self, boot: int) -> None:
+        """Expect datagrams from another process. Those that were already accepted from it stay rejected."""
+        # 1. A's new process is verified. 2. A late record names its old process. 3. A datagram of either is replayed.
+        if boot != self.boot:
+            self.former_sequences[self.boot] = self.sequence
+            self.boot, self.sequence, self.window = boot, self.former_sequences.pop(boot, 0), 0
+            if self.sequence:
+                self.window = ~0
+            if len(self.former_sequences) > FORMER_BOOTS_MAX:
+                del self.former_sequences[next(iter(self.former_sequences))]
 
     @property
     def known_ip(self) -> str:

@@ -77,9 +77,8 @@ class Records:
             self._view.member_changes += 2  # A removal and a join.
         if record.shard_id != before.shard_id:
             self._registry.on_shard_changed(node, before.shard_id)
-        if record.boot not in (0, node.boot):  # A new process numbers its datagrams from the start.
-            node.boot = record.boot
-            node.sequence = node.window = 0
+        if record.boot:
+            node.switch_boot(record.boot)
         return self._slot_map.update(node, self._view.nodes.values())
 
     def change_self(self, **fields: Any) -> int:

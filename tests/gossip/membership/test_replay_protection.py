@@ -101,6 +101,19 @@ def test_late_answer_does_not_reopen_the_datagrams_after_it() -> None:
         second.core.receive(later, address(1), second.now_ms)
 
 
+def test_late_record_of_another_process_does_not_reopen_any_datagram() -> None:
+    first, second = pair()
+    first.core.detector.probe(first.core.nodes[B])
+    converse(first, second)
+    first.core.outbox.send(address(2), Kind.GOSSIP, ())
+    message, *_ = converse(first, second)
+    node = second.core.nodes[A]
+    for boot in (BOOT_BIT | 12345, message.boot):
+        second.core.records.replace_record(node, replace(node.record, boot=boot))
+    with pytest.raises(Dropped, match="replayed"):
+        second.core.receive(message, address(1), second.now_ms)
+
+
 def test_replay_of_an_earlier_process_has_no_effect() -> None:
     first, second = pair()
     first.core.detector.probe(first.core.nodes[B])
