@@ -90,6 +90,26 @@ def test_unsynced_write_that_a_restart_has_revealed_survives_a_power_cut(world: 
         assert node.call("GET", "n") == expected
 
 
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_new_aof_is_not_measured_against_a_deleted_file_with_its_number(world: World) -> None:
+    [node] = world.nodes
+    node.call("SET", "k", "x" * 1000)
+    node.call("CONFIG", "SET", "appendonly", "no")
+    node.call("BGREWRITEAOF")
+    wait_for(world, lambda: not node.data.append_only.files.manifest.increments)
+    shut_down(world, node)
+    record = node.machine.disk.find("/data/appendonlydir/appendonly.aof.synced")
+    record.synced = bytes(record.data)
+    node.arguments = ["--appendonly", "no"]
+    node.start()
+    settle(world)
+    node.call("CONFIG", "SET", "appendonly", "yes")
+    settle(world)
+    record.data = bytearray(record.synced)  # The power cut loses whatever has been written to that file.
+    cut_power(world, node)
+    assert node.call("STRLEN", "k") == 1000
+
+
 @pytest.mark.exhaustive
 @simulated(topology="standalone", replicas=0, persistence="everysec")
 def test_read_error_at_start_up_never_selects_the_older_file(world: World) -> None:

@@ -228,7 +228,7 @@ class AppendOnlyFile:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
             self.state = _TRANSITIONS.move(self.state, State.ON)
-            self.on_synced(self._writer.synced_size if self._writer else 0)  # The record may be an earlier AOF's.
+            self.on_synced(self._writer.synced_size if self._writer else 0)
             self.context.admission.remove(Admission.AOF_REBUILD)
             self.blocking.check_conditions()
 

@@ -19,6 +19,7 @@ from ...storage.types.rewrite import rewrite_key
 from ..fork import Child
 from ..latest import RDB_NAME_AUX
 from ..rdb.writer import Progress
+from . import inventory
 from .blocks import encode_header
 from .directory import ID_AUX, PART_AUX
 from .writer import encode_history
@@ -215,6 +216,9 @@ class AofRewriter:
         log.info("Successfully renamed the temporary AOF base file %s into %s", temp_path, manifest.base.name)
         if is_first:
             manifest = manifest.with_increment(files.name)
+            # Numbers start again after an AOF without increments, so the record may be that of a deleted file.
+            if inventory.read_synced_size(files.manifest_path, manifest.increments[-1]):
+                inventory.save_synced_size(files.manifest_path, manifest.increment_number, 0, durable=True)
             temporary, name = files.temporary_increment, manifest.increments[-1].name
             HOST.rename(temporary, files.path(manifest.increments[-1]))
             log.info("Successfully renamed the temporary AOF incr file %s into %s", temporary.name, name)
