@@ -8,14 +8,17 @@ end, whatever is inserted, removed or split in between.
 
 Three high bits of the hash divide a partition into eight parts. A cursor that stops between two of them has the next
 part and the partition's depth in its low byte. If the partition is merged meanwhile, it is scanned from its start.
+
+A dict is scanned in the order of its keys' hashes. If it becomes a table meanwhile, the scan starts again.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from random import Random
-from sys import maxsize
+from sys import hash_info, maxsize
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..native.binding import native, overridden_in_c
@@ -27,7 +30,7 @@ else:
 """The C extension's dict with bytes keys, which takes a third of the memory per entry. Otherwise `dict`."""
 
 DICT_MAX_ENTRIES = 512
-"""A larger dict is replaced by a `Table`. A single scan call returns a whole dict."""
+"""A larger dict is replaced by a `Table`."""
 
 PARTITION_MAX_ENTRIES = 128
 FILLED_MAX_ENTRIES = 80
@@ -55,6 +58,8 @@ CURSOR_UNIT = 1 << (_HASH_BITS - DEPTH_MAX)
 _PARTS = 8
 _PART_SHIFT = 45
 """The position of the hash bits that select a part. A `CompactDict` is sorted by them."""
+_DICT_CURSOR_MARK = CURSOR_UNIT - 1
+"""The low byte of a dict's cursor. In a table's cursor, it would mean a depth beyond `DEPTH_MAX`."""
 _REVERSED_BYTE = tuple(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
 V = TypeVar("V")
@@ -290,15 +295,30 @@ def copy_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
 
 
 def scan_keys(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Like `scan_entries`, for the keys of whole partitions. The next cursor is a multiple of `CURSOR_UNIT`."""
+    """Like `scan_entries`, for the keys of a whole dict or whole partitions. Cursors are multiples of `CURSOR_UNIT`."""
     return mapping.scan(cursor, count, 1, True) if isinstance(mapping, Table) else (0, [*mapping])
 
 
 def scan_entries(mapping: Mapping[V], cursor: int, count: int, width: int) -> tuple[int, list[Any]]:
-    """Like `Table.scan`. A dict is returned whole, whatever the cursor."""
+    """Like `Table.scan`, also for a dict."""
+    is_dict_cursor = cursor % CURSOR_UNIT == _DICT_CURSOR_MARK
     if isinstance(mapping, Table):
-        return mapping.scan(cursor, count, width)
-    return 0, [*mapping] if width == 1 else flatten(mapping)
+        return mapping.scan(0 if is_dict_cursor else cursor, count, width)
+    if not is_dict_cursor and len(mapping) <= count:
+        return 0, [*mapping] if width == 1 else flatten(mapping)
+    keys = sorted(mapping, key=hash)
+    start = bisect_left(keys, cursor, key=_dict_cursor_of) if is_dict_cursor else 0
+    if start + count < len(keys):  # Keys with the same cursor must be on the same page.
+        stop = bisect_right(keys, _dict_cursor_of(keys[start + count - 1]), key=_dict_cursor_of)
+    else:
+        stop = len(keys)
+    found = keys[start:stop] if width == 1 else [item for key in keys[start:stop] for item in (key, mapping[key])]
+    return _dict_cursor_of(keys[stop]) if stop < len(keys) else 0, found
+
+
+def _dict_cursor_of(key: bytes) -> int:
+    """Return the cursor at which a dict's scan reaches a key: the high bits of its hash, made unsigned."""
+    return (hash(key) + maxsize + 1) >> (hash_info.width - _HASH_BITS) | _DICT_CURSOR_MARK
 
 
 def flatten(mapping: Mapping[V]) -> list[Any]:

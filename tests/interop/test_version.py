@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -61,6 +62,20 @@ def test_replies_that_changed_since_redis_7_match(links: Links) -> None:
     calls = re.split(r" \| |\n", CALLS.strip())
     ours, theirs = ([(call, ask(link, call)) for call in calls] for link in links)
     assert ours == theirs
+
+
+def test_memory_stats_have_the_same_fields(links: Links) -> None:
+    ours, theirs = ({*ask(link, "MEMORY STATS")[::2]} for link in links)
+    assert ours == theirs - {b"db.0"}
+
+
+@pytest.mark.parametrize(("add", "scan"), [("HSET", "HSCAN"), ("SADD", "SSCAN"), ("ZADD", "ZSCAN")])
+def test_the_same_collections_are_scanned_in_pages(links: Links, add: str, scan: str) -> None:
+    for size, length in product([50, 128, 129, 512, 513], [1, 64, 65]):
+        pairs = " ".join(f"{number:0{length}} " * 2 for number in range(size))
+        calls = f"{add} scanned {pairs}", f"{scan} scanned 0 COUNT 10", "DEL scanned"
+        ours, theirs = ([ask(link, call) for call in calls][1][0] == b"0" for link in links)
+        assert ours == theirs, (size, length)
 
 
 def metadata(link: Connection) -> dict[bytes, object]:

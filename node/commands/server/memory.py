@@ -24,6 +24,12 @@ SAMPLES_DEFAULT = 5
 ALL_SHARDS = ("request_policy:all_shards", "response_policy:all_succeeded")
 FROM_EACH_SHARD = ("nondeterministic_output", "request_policy:all_shards", "response_policy:special")
 
+_ALWAYS_ZERO_STATS = (
+    *("replica.fullsync.buffer", "clients.normal.shared", "clients.normal.unshared", "cluster.links"),
+    *("overhead.db.hashtable.lut", "overhead.db.hashtable.rehashing", "db.dict.rehashing.count", "allocator.muzzy"),
+)
+"""Fields of MEMORY STATS that measure Redis's own structures. Clients look them up by name."""
+
 
 def _parse_samples(arg: bytes) -> int:
     samples = parse_integer(arg)
@@ -65,18 +71,30 @@ def memory_stats(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     overhead = server.measure_overhead()
     keys = sum(map(len, server.keyspace.databases))
     dataset = max(0, used - overhead["overhead.total"])
+    stats = allocator_stats()
+    active = used + stats.fragmented_bytes
+    allocator_resident = active + stats.dirty_bytes
     fields: list[tuple[str, int | float]] = [
         ("peak.allocated", peak),
         ("total.allocated", used),
         ("startup.allocated", 0),
         *overhead.items(),
+        ("script.VMs", server.scripting.evals.memory_bytes + server.scripting.calls.memory_bytes),
+        *((name, 0) for name in _ALWAYS_ZERO_STATS),
         ("keys.count", keys),
         ("keys.bytes-per-key", dataset // keys if keys else 0),
         ("dataset.bytes", dataset),
         ("dataset.percentage", dataset * 100 / used),
         ("peak.percentage", used * 100 / peak),
-        ("rss-overhead.ratio", resident / used),
-        ("rss-overhead.bytes", resident - used),
+        ("allocator.allocated", used),
+        ("allocator.active", active),
+        ("allocator.resident", allocator_resident),
+        ("allocator-fragmentation.ratio", active / used),
+        ("allocator-fragmentation.bytes", active - used),
+        ("allocator-rss.ratio", allocator_resident / active),
+        ("allocator-rss.bytes", allocator_resident - active),
+        ("rss-overhead.ratio", resident / allocator_resident),
+        ("rss-overhead.bytes", resident - allocator_resident),
         ("fragmentation", resident / used),
         ("fragmentation.bytes", resident - used),
     ]

@@ -134,9 +134,19 @@ def test_dict_turns_into_a_table_past_the_bound() -> None:
     assert table_if_large(table) is table
 
 
-def test_dict_is_scanned_whole_whatever_the_cursor() -> None:
-    entries: dict[bytes, int] = {b"a": 1, b"b": 2}
-    assert scan_entries(entries, 12345, 1, 2) == (0, [b"a", 1, b"b", 2])
+@pytest.mark.parametrize("steps", [1, 5, 15])
+@pytest.mark.parametrize(("size_before", "size_after"), [(200, 0), (200, 20), (200, 400), (200, 800), (800, 200)])
+def test_scan_survives_a_change_between_dict_and_table(steps: int, size_before: int, size_after: int) -> None:
+    keys = [b"%d" % number for number in range(800)]
+    before, after = (copy_mapping(dict.fromkeys(keys[:size]), False) for size in (size_before, size_after))
+    cursor, seen = 0, []
+    for step in range(1000):
+        cursor, found = scan_entries(before if step < steps else after, cursor, 10, 1)
+        seen += found
+        if not cursor:
+            break
+    assert cursor == 0
+    assert {*seen} >= {*keys[: min(size_before, size_after)]}
 
 
 def test_scan_of_an_emptied_table_is_bounded_and_ends() -> None:

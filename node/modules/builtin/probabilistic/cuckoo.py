@@ -323,8 +323,10 @@ def info(key: Key[CuckooFilter]) -> dict[Status, Any]:
 
 @command("cf.scandump")
 def scandump(key: Key[CuckooFilter], iterator: Iterator) -> tuple[int, bytes | None]:
-    """Returns the next chunk of a cuckoo filter, for CF.LOADCHUNK."""
-    return require(key, NOT_FOUND).dump_chunk(iterator) or (0, None)
+    """Returns the next chunk of a cuckoo filter, for CF.LOADCHUNK. An empty filter has no chunks."""
+    cuckoo = require(key, NOT_FOUND)
+    chunk = cuckoo.dump_chunk(iterator) if cuckoo.count else None
+    return chunk or (0, None)
 
 
 @command("cf.loadchunk")

@@ -162,7 +162,10 @@ def scan(db: Database, value: Found, cursor: int, count: int) -> tuple[int, list
     """Return the next cursor (0 at the end) and some alternating fields and values. See `table.scan_entries`."""
     if type(value) is not Hash:
         return 0, strings_of(value, 0, 2 * length_of(value))
-    cursor, pairs = scan_entries(value.fields, cursor, count, 2)
+    if value.encoding is LISTPACK:
+        cursor, pairs = 0, flatten(value.fields)
+    else:
+        cursor, pairs = scan_entries(value.fields, cursor, count, 2)
     if value.expiries is not None and (expired := _expired(db, value, pairs[::2])):
         pairs = [string for at, string in enumerate(pairs) if pairs[at & ~1] not in expired]
     return cursor, pairs

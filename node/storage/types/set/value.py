@@ -133,7 +133,7 @@ class Set:
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor (0 at the end) and some members. See `table.scan_entries`."""
-        if self.encoding is INTSET and type(self.entries) is dict:
+        if self.encoding is not HASHTABLE:
             return 0, [*self]
         return scan_entries(self.entries, cursor, count, 1)
 

@@ -219,6 +219,8 @@ def test_memory_stats_add_up(node: Any) -> None:
     stats = dict(zip(flat[::2], flat[1::2], strict=True))
     assert stats[b"peak.allocated"] >= stats[b"total.allocated"] > 0
     assert stats[b"keys.count"] == 0
+    parts = (b"allocator-fragmentation.bytes", b"allocator-rss.bytes", b"rss-overhead.bytes")
+    assert sum(stats[name] for name in parts) == stats[b"fragmentation.bytes"]
 
 
 def test_function_commands_work_without_libraries(node: Any) -> None:

@@ -34,7 +34,9 @@ async def aggregate(context: Context, name: bytes, text: bytes, options: Sequenc
     rows = format_rows(result.rows)
     if (cursor := pipeline.cursor) is None:
         return format_reply(rows, result.total, context.protocol)
-    cursor_id = await open_cursor(context, schema.name, rows[cursor.page_size :], result.total, cursor)
+    cursor_id = 0
+    if len(rows) >= cursor.page_size:  # As in Redis, only a page that is not full ends a cursor.
+        cursor_id = await open_cursor(context, schema.name, rows[cursor.page_size :], result.total, cursor)
     return format_reply(rows[: cursor.page_size], result.total, context.protocol), cursor_id
 
 
@@ -75,9 +77,7 @@ async def run_pipeline(context: Context, query: Query, plan: Plan, pipeline: Pip
 
 
 async def open_cursor(context: Context, index: bytes, rows: list[Any], total: int, options: CursorOptions) -> int:
-    """Return the ID of a new cursor over formatted rows, or 0 if there are none."""
-    if not rows:
-        return 0
+    """Return the ID of a new cursor over formatted rows."""
     slot = context.local_slot
     [cursor_id] = await context.fan_out(commands.store_cursor, [index, slot, rows, total, options], slot=slot)
     return cursor_id

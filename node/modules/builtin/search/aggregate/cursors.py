@@ -91,15 +91,15 @@ class Cursors(Observer):
         return cursor_id
 
     def read(self, context: Context, index: bytes, cursor_id: int, count: int) -> tuple[list[Any], int, int]:
-        """Take `count` rows, or a page if that is 0. Also return the total, and the ID unless no rows are left."""
+        """Take `count` rows, or a page if that is 0. Also return the total, and the ID if the page is full."""
         if (cursor := self._find(context, index, cursor_id)) is None:
             raise CommandError(f"Cursor not found, id: {cursor_id}")
-        count = min(count or cursor.options.page_size, len(cursor.rows))
-        rows = [msgpack.unpackb(cursor.rows.popleft()) for _ in range(count)]
+        count = count or cursor.options.page_size
+        rows = [msgpack.unpackb(cursor.rows.popleft()) for _ in range(min(count, len(cursor.rows)))]
         cursor.used_ms = self._database.monotonic_ms
-        if not cursor.rows:
+        if len(rows) < count:
             del self._open[cursor_id]
-        return rows, cursor.total, cursor_id if cursor.rows else 0
+        return rows, cursor.total, cursor_id if len(rows) == count else 0
 
     def delete(self, context: Context, index: bytes, cursor_id: int) -> None:
         if self._find(context, index, cursor_id) is None:

@@ -201,7 +201,8 @@ async def search(context: Context, name: bytes, options: Sequence[bytes]) -> dic
     if pipeline.cursor is not None:
         reply: dict[str, Any] = {}
         for label, rows in ("SEARCH", _fuse(request, by_text, [])), ("VSIM", _fuse(request, [], by_vector)):
-            reply[label] = await open_cursor(context, schema.name, format_rows(rows), len(rows), pipeline.cursor)
+            formatted = format_rows(rows)
+            reply[label] = await open_cursor(context, schema.name, formatted, len(rows), pipeline.cursor) if rows else 0
         return reply | {"warnings": []}
     rows = _fuse(request, by_text, by_vector)
     rows, total = run_steps(

@@ -28,7 +28,7 @@ _TOKENS: Final = {
     "MISSING": rf"(?i:ismissing)\s*+\(\s*+@{NAME}\s*+\)",
     "TAGS": rf"\{{{TAG}(?:\|{TAG})*+\}}",
     "RANGE": r"\[[^\]]*+\]",
-    "WILDCARD": rf"""w(?='){QUOTED}|"w(?='){QUOTED}\"""",
+    "WILDCARD": rf"""w(?='){QUOTED}(?!{LETTER})|"w(?='){QUOTED}\"""",
     "FUZZY": rf"(?P<marks>%{{1,3}})\$?{WORD}(?P=marks)",
     "AFFIX": rf"\*(?:\$?{WORD}|{QUOTED})\*?|(?:\$?{WORD}|{QUOTED})\*",
     "PHRASE": rf"""(?="){QUOTED}|{QUOTED}(?!{LETTER})""",
@@ -39,11 +39,13 @@ _TOKENS: Final = {
     "_OR": r"\|",
     "_NOT": "-",
     "_OPTIONAL": "~",
-    "INVALID": rf"""["%:;@\[\]{{}}]|=>|{QUOTED}""",
+    "INVALID": r"""["%:;@\[\]{}]|=>""",
 }
 """The first that matches wins. Any other character separates tokens."""
 
-_TOKEN: Final = re.compile("|".join(f"(?P<{name}>{pattern})" for name, pattern in _TOKENS.items()), re.DOTALL)
+_ANY_TOKEN: Final = "|".join(f"(?P<{name}>{pattern})" for name, pattern in _TOKENS.items())
+_TOKEN: Final = re.compile(f"(?!(?<={LETTER})')(?:{_ANY_TOKEN})", re.DOTALL)
+"""After a letter, as in `l'huile d'olive`, a `'` is an apostrophe and does not open a quotation."""
 _BARE_APOSTROPHE: Final = re.compile(r"(\\.|\{[^{}]*+\})|'")
 
 _DIALECT_1: Final = """

@@ -236,6 +236,11 @@ def test_chunks_restore_a_filter(node: Node, family: str, monkeypatch: pytest.Mo
     assert node.ask("DUMP", "copy") == node.ask("DUMP", "source")
 
 
+def test_empty_cuckoo_filter_has_no_chunks(node: Node) -> None:
+    node.ask("CF.RESERVE", "k", 4)
+    assert node.ask("CF.SCANDUMP", "k", 0) == [0, None]
+
+
 @pytest.mark.parametrize(
     "request_",
     [

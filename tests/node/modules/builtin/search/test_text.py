@@ -63,6 +63,17 @@ def test_words_depend_on_neither_encoding_nor_case(language: str) -> None:
             assert len({(*analysis.fold_words(f"x{each}y", language),) for each in forms}) == 1, ascii(character)
 
 
+def test_text_with_apostrophes_finds_itself() -> None:
+    node = Node()
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "t", "TEXT")
+    for words in product(["l'huile", "qu'à", "dogs'", "'tis", "rock'n'roll", "'n'", "90's"], repeat=2):
+        node.ask("HSET", "k", "t", text := " ".join(words))
+        assert find(node, text) == find(node, text, "DIALECT", 1) == "k", text
+    node.ask("HSET", "k", "t", "dogs and red cats")
+    assert find(node, "dogs' cats red'") == find(node, "'red cats'") == "k"
+    assert find(node, "'cats red'") == ""
+
+
 def test_emoji_finds_itself() -> None:
     node = Node()
     ask(node, "FT.CREATE", "idx", "SCHEMA", "t", "TEXT")

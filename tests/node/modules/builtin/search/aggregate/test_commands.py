@@ -147,7 +147,7 @@ def test_cursor_belongs_to_its_user_index_and_database(node: Node) -> None:
 
 
 @pytest.mark.parametrize(
-    "end", ["FT.CURSOR DEL idx {}", "FT.CURSOR READ idx {} COUNT 39", "FT.DROPINDEX idx", "FLUSHDB"]
+    "end", ["FT.CURSOR DEL idx {}", "FT.CURSOR READ idx {} COUNT 40", "FT.DROPINDEX idx", "FLUSHDB"]
 )
 def test_cursor_ends(node: Node, end: str) -> None:
     run(node, "FT.CREATE other SCHEMA a NUMERIC")
@@ -155,6 +155,16 @@ def test_cursor_ends(node: Node, end: str) -> None:
     run(node, end.format(cursor))
     node.ask("FT.CREATE", *SCHEMA.split())
     assert "not found" in node.error("FT.CURSOR", "READ", "idx", cursor)
+
+
+@pytest.mark.parametrize(("count", "expected"), [(20, [20, 20, 0]), (30, [30, 10]), (40, [40, 0]), (41, [40])])
+def test_cursor_stays_open_after_a_full_page(node: Node, count: int, expected: list[int]) -> None:
+    page, cursor = run(node, f"FT.AGGREGATE idx * LOAD 1 @__key WITHCURSOR COUNT {count}")
+    sizes = [len(page) - 1]
+    while cursor:
+        page, cursor = node.ask("FT.CURSOR", "READ", "idx", cursor)
+        sizes.append(len(page) - 1)
+    assert sizes == expected
 
 
 def test_idle_cursors_make_room_for_others(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
