@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -17,8 +17,6 @@ from .topology import Member
 NODE_LOGIN = ("masteruser", "masterauth")
 LOGIN_ENTRIES = (USERS, "requirepass", *NODE_LOGIN)
 """The entries that decide who can log in."""
-KEEP_REVOKED = {"REVOKED": "KEEP"}
-"""The option with which the node rejects a change that would restore a revoked login."""
 NAME = "cluster-name"
 SPEC = "cluster-spec"
 """The entry with the desired state, apart from the users and settings."""
@@ -62,6 +60,12 @@ def set_entries(members: Iterable[Member], values: Mapping[str, str]) -> int:
     return change_catalog(members, "SET", chain.from_iterable(values.items()))
 
 
+def encode_allowed(allowed: Collection[Risk]) -> dict[str, str]:
+    """Return the options of CATALOG SET with which the nodes permit only these losses."""
+    options = {} if Risk.REVOCATION in allowed else {"REVOKED": "KEEP"}
+    return options | ({"EVICT": "YES"} if Risk.EVICTION in allowed else {})
+
+
 def preview_entries(members: Iterable[Member], values: Mapping[str, str]) -> dict[str, str | None]:
     """Return what `set_entries` would write, as `read_catalog` would show it. None stands for a deletion."""
     words = _send(members, "SET", [*chain.from_iterable(values.items()), "DRYRUN"])
@@ -74,7 +78,7 @@ def list_revocation_losses(members: Iterable[Member], values: Mapping[str, str])
     members = [member for member in members if member.has_catalog]
     if members and values.keys() & LOGIN_ENTRIES:
         try:
-            preview_entries(members, {**values, **KEEP_REVOKED})
+            preview_entries(members, {**values, **encode_allowed(())})
         except NodeRefused as error:
             code, _, problem = error.message.partition(" ")
             if code == "REVOKED":

@@ -1,4 +1,7 @@
-"""Foresee what new settings would lose, and notice the evictions that a tool's keys have caused."""
+"""Show in a plan what new settings would lose, and have the nodes hold eviction during a step.
+
+A plan rests on what the nodes use now. What changes afterwards is up to each node's `EvictionHold`.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from pyredis_cluster.node.config.config import Config
+from pyredis_cluster.node.execution.memory.eviction_pool import rank_policy
 from pyredis_cluster.node.protocol.errors import CommandError
 
 from .._util.terminal import counted
-from ..errors import ClusterUnready, NodeUnreachable, OperatorError
+from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
 from .connections import AdminConnection
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
@@ -22,12 +26,10 @@ INDEXING_TIMEOUT_S = 600.0
 _PERSISTENCE = ("appendonly", "save")
 
 
-def list_setting_losses(
-    topology: Topology, settings: Mapping[str, str | None], incoming_bytes: Mapping[str, int] = {}
-) -> Iterator[Loss]:
+def list_setting_losses(topology: Topology, settings: Mapping[str, str | None]) -> Iterator[Loss]:
     """Yield a loss for each node whose keys would no longer fit, or would no longer be saved.
 
-    None stands for a setting that is to be unset. `incoming_bytes` has the keys that are loaded first, by node ID.
+    None stands for a setting that is to be unset.
     """
     unmeasured = ", ".join(
         topology.name_of(primary_id)
@@ -35,16 +37,13 @@ def list_setting_losses(
         if all(each.info.get("loading") == "1" for each in topology.shard_of(primary_id))
     )
     for member in (each for each in topology.members.values() if not each.myself.is_witness):
-        incoming = incoming_bytes.get(member.node_id, 0)
         with suppress(CommandError):  # The node rejects the whole change.
-            yield from _list_memory_losses(member, settings, incoming_bytes=incoming, unmeasured=unmeasured)
-            if (member.key_count or incoming or unmeasured) and settings.keys() & _PERSISTENCE:
+            yield from _list_memory_losses(member, settings, unmeasured=unmeasured)
+            if (member.key_count or unmeasured) and settings.keys() & _PERSISTENCE:
                 yield from _list_persistence_losses(member, settings)
 
 
-def _list_memory_losses(
-    member: Member, settings: Mapping[str, str | None], *, incoming_bytes: int, unmeasured: str
-) -> Iterator[Loss]:
+def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, unmeasured: str) -> Iterator[Loss]:
     old_bytes, old_policy = int(member.info["maxmemory"]), member.info["maxmemory_policy"]
     old_backlog_bytes = int(member.info.get("repl_backlog_size", 0))
     old = {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy, "repl-backlog-size": str(old_backlog_bytes)}
@@ -52,18 +51,17 @@ def _list_memory_losses(
     limit_bytes, policy, backlog_bytes = int(new["maxmemory"]), new["maxmemory-policy"], int(new["repl-backlog-size"])
     # The backlog counts towards the limit, and any writes fill it in the end.
     growth_bytes = max(0, backlog_bytes - int(member.info.get("mem_replication_backlog", 0)))
-    used_bytes = int(member.info["used_memory"]) + incoming_bytes + growth_bytes
+    used_bytes = int(member.info["used_memory"]) + growth_bytes
     keeps_capacity = old_bytes and old_bytes - old_backlog_bytes <= limit_bytes - backlog_bytes
-    if not limit_bytes or (keeps_capacity and _rank_policy(policy) <= _rank_policy(old_policy)):
+    if not limit_bytes or (keeps_capacity and rank_policy(policy) <= rank_policy(old_policy)):
         return
     if limit_bytes < used_bytes:
-        keys = "restored keys" if incoming_bytes else f"up to {counted(member.key_count, 'key')}"
-        effect = "reject writes" if policy == "noeviction" else f"evict {keys}"
+        effect = "reject writes" if policy == "noeviction" else f"evict up to {counted(member.key_count, 'key')}"
         yield Loss(
             Risk.EVICTION,
             f"{member.address} needs {used_bytes:,} bytes, including a repl-backlog-size of {backlog_bytes:,}. "
             f"With a maxmemory of {limit_bytes:,} bytes (now {old_bytes:,}) and {policy} it would {effect}",
-            "Omit --settings" if incoming_bytes else "Give a higher limit with its unit, as in 2gb",
+            "Give a higher limit with its unit, as in 2gb",
         )
     elif unmeasured:
         problem = f"the shard of {unmeasured} is down or loading, and may not fit into {limit_bytes:,} bytes"
@@ -90,11 +88,6 @@ def _predict_settings(member: Member, old: Mapping[str, str], changes: Mapping[s
     return new
 
 
-def _rank_policy(policy: str) -> int:
-    """Order the policies by the keys that they may evict: none, those with a TTL, or all."""
-    return (policy != "noeviction") + policy.startswith("allkeys")
-
-
 def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:
     """Yield a loss if a shard's keys would not fit once a node leads it. As a replica, the node ignores its limit."""
     limit_bytes, primary_limit_bytes = (int(each.info["maxmemory"]) or sys.maxsize for each in (node, primary))
@@ -104,17 +97,34 @@ def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:
         yield Loss(Risk.EVICTION, problem, "Raise that limit")
 
 
-def require_no_evictions(primaries: Iterable[Member], *, waits_for_indexes: bool = True) -> None:
-    """Raise OperatorError if a node has evicted keys since it was read, or is full. Unreachable ones are skipped."""
+def hold_eviction(primaries: Iterable[Member], *, allows_eviction: bool) -> None:
+    """Keep nodes from evicting for a step that lasts as long as their connections, or else let them evict."""
+    for primary in (each for each in primaries if each.is_pyredis):
+        try:
+            primary.connection.call("CLIENT", "HOLD-EVICTION", "OFF" if allows_eviction else "ON")
+        except NodeRefused as error:
+            may_evict = int(primary.info.get("maxmemory", 0)) and primary.info["maxmemory_policy"] != "noeviction"
+            # A user without @admin, or a relay, can still load keys if no eviction is at stake.
+            if not error.message.startswith(("NOPERM", "ERR")) or (may_evict and not allows_eviction):
+                raise
+
+
+def require_no_evictions(primaries: Iterable[Member]) -> None:
+    """Wait for the indexes of the reachable nodes after a step.
+
+    Raises:
+        OperatorError: If a node is full, or has evicted keys since it was read. Redis cannot hold eviction.
+    """
     for primary in primaries:
-        if int(primary.info.get("maxmemory", 0)):
-            with suppress(NodeUnreachable):
-                _check(primary, INDEXING_TIMEOUT_S if waits_for_indexes else 0)
+        with suppress(NodeUnreachable):
+            _check(primary)
 
 
-def _check(primary: Member, timeout_s: float) -> None:
+def _check(primary: Member) -> None:
     def describe_growth() -> str | None:
         info = parse_info(connection.call("INFO").decode(errors="replace"))
+        if not int(info.get("maxmemory", 0)):
+            return None
         if (count := int(info["evicted_keys"]) - int(primary.info["evicted_keys"])) > 0:
             raise OperatorError(
                 f"{primary.address} evicted keys ({count:,} so far). Raise its maxmemory or add shards."
@@ -125,4 +135,4 @@ def _check(primary: Member, timeout_s: float) -> None:
 
     # Under constant writes, the indexing may never end.
     with AdminConnection(primary.address, primary.connection.access) as connection, suppress(ClusterUnready):
-        wait_for(describe_growth, timeout_s)
+        wait_for(describe_growth, INDEXING_TIMEOUT_S)

@@ -174,7 +174,7 @@ class Runner(_Worker):
             if catalog.get(SPEC) != spec.encode():
                 raise PlanError("another `apply` has replaced the desired state, so this one stops")
             return None
-        step = plan_store(spec, cluster)
+        step = plan_store(spec, cluster, self._allowed)
         if step and self._may_create and cluster.state.owners:  # A new cluster gets its slots after its entries.
             raise PlanError(f"'{spec.name}' exists, and differs from the file. To change it, omit --create.")
         entries = {name: value for name, value in catalog.items() if name != REBALANCING}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
@@ -11,7 +11,15 @@ from pyredis_cluster.node.cluster.catalog.model import USERS
 from pyredis_cluster.node.config.table import SECRET_LINES
 
 from ..admin.acl import DEFAULT_USER
-from ..admin.catalog import NAME, SPEC, change_catalog, list_revocation_losses, preview_entries, set_entries
+from ..admin.catalog import (
+    NAME,
+    SPEC,
+    change_catalog,
+    encode_allowed,
+    list_revocation_losses,
+    preview_entries,
+    set_entries,
+)
 from ..admin.durability import SYNC_SETTINGS
 from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
@@ -58,7 +66,7 @@ class StoreSpec(Step):
         cluster.fence_other_runs()
 
 
-def plan_store(spec: ClusterSpec, cluster: Observation) -> StoreSpec | None:
+def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk] = ()) -> StoreSpec | None:
     """Return the change that makes a file the desired state, or None. Raise PlanError if the nodes reject it."""
     state, members = cluster.state, [*cluster.topology.members.values()]
     catalog, previous = state.catalog, ClusterSpec.find_stored(state.catalog)
@@ -84,7 +92,9 @@ def plan_store(spec: ClusterSpec, cluster: Observation) -> StoreSpec | None:
         *_list_member_losses(spec, state),
         *list_revocation_losses(members, request),
     )
-    return StoreSpec((*lines, "store the desired state"), request, changes, losses, is_partial)
+    return StoreSpec(
+        (*lines, "store the desired state"), request | encode_allowed(allowed), changes, losses, is_partial
+    )
 
 
 def _list_member_losses(spec: ClusterSpec, state: ClusterState) -> Iterator[Loss]:

@@ -31,7 +31,7 @@ from pyredis_cluster.node.storage.keyspace.slots import key_slot
 from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import describe_replica_shortage
-from ..admin.evictions import list_setting_losses, require_no_evictions
+from ..admin.evictions import hold_eviction, list_setting_losses, require_no_evictions
 from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.topology import Member
@@ -159,11 +159,12 @@ def load_snapshots(
         check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
         require_allowed([*_list_overwrite_losses(snapshots, layout), *_list_displaced_keys(layout, needed)], allowed)
         if settings:
-            require_allowed(list_setting_losses(layout.topology, settings, needed), allowed)
+            require_allowed(list_setting_losses(layout.topology, settings), allowed)
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
+        hold_eviction(layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
-        require_no_evictions(layout.primaries)
+    require_no_evictions(layout.primaries)
     return warnings + [
         f"{snapshot.name} has module data outside of keys, which was skipped. Create any search indexes again."
         for snapshot in snapshots

@@ -59,20 +59,11 @@ def supports_atomic(connection: AdminConnection) -> bool:
     return True
 
 
-def start_job(
-    connection: AdminConnection,
-    slots: Sequence[int],
-    target_id: str,
-    max_bytes_per_s: int = 0,
-    *,
-    may_evict: bool = True,
-) -> None:
+def start_job(connection: AdminConnection, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> None:
     """Start migrating slots, over a connection to their owner."""
     bounds = [bound for pair in slot_ranges(slots) for bound in pair]
     limit = ("MAXRATE", max_bytes_per_s) if max_bytes_per_s else ()
-    connection.call(
-        "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id, *limit, *["NOEVICT"] * (not may_evict)
-    )
+    connection.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", target_id, *limit)
 
 
 def cancel_jobs(connection: AdminConnection) -> None:

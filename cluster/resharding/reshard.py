@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access
-from ..admin.evictions import require_no_evictions
+from ..admin.evictions import hold_eviction, require_no_evictions
 from ..admin.plan import Address, Move
 from ..admin.topology import ClusterIdentity, Member, Topology, read_topology
 from ..admin.waiting import describe_disagreement, wait_for
@@ -186,12 +186,15 @@ class Resharder:
             self._wait_for(problem)
             return
         if not self._allows_eviction:
-            require_no_evictions([self._guarded_targets.setdefault(target.node_id, target)], waits_for_indexes=False)
+            self._guarded_targets.setdefault(target.node_id, target)
+            if not target.is_pyredis:
+                require_no_evictions([self._guarded_targets[target.node_id]])
         try:
             self._check_target(topology, target, goal)
             batch = self._choose_batch(topology, source, target, goal)
             if len(batch.slots) == source.myself.slot_count and not source.myself.importing:
                 self._reject_stray_keys(source, range(SLOT_COUNT))  # It is about to become a replica and lose them.
+            hold_eviction([target], allows_eviction=self._allows_eviction)
             self._move(topology, batch)
         except (NodeUnreachable, NodeRefused) as error:
             self._on_batch_failed(str(error))
@@ -249,8 +252,7 @@ class Resharder:
             )
             self._watch(batch, job.name, set())
             return
-        may_evict = self._allows_eviction or not batch.source.is_pyredis  # Valkey lacks the option.
-        start_job(connection, batch.slots, batch.target.node_id, self._max_bytes_per_s, may_evict=may_evict)
+        start_job(connection, batch.slots, batch.target.node_id, self._max_bytes_per_s)
         self.progress.batches += 1
         self._watch(batch, None, {job.name for job in seen})
         self.progress.keys_moved += batch.key_count

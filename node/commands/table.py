@@ -12,7 +12,7 @@ _DATALESS_COMMANDS = frozenset(
     {"acl", "auth", "client", "command", "hello", "info", "ping", "quit", "shutdown"}
     | {"subscribe", "unsubscribe", "psubscribe", "punsubscribe"}
 )
-_KEYSPACE_SUBCOMMANDS = ("client|no-touch", "client|no-listeners")
+_KEYSPACE_SUBCOMMANDS = ("client|no-touch", "client|no-listeners", "client|hold-eviction")
 
 _prebuilt: list[CommandTable] = []
 

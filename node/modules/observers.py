@@ -165,8 +165,11 @@ class Observers:
 
     def info_fields(self) -> dict[str, object]:
         """Return the number of observers and of their running tasks, if there are any observers."""
-        counts = [self._tasks.count((database, kind)) for database, kinds in self._open.items() for kind in kinds]
-        return {"module_observers": len(counts), "module_indexing_tasks": sum(counts)} if counts else {}
+        count = sum(map(len, self._open.values()))
+        return {"module_observers": count, "module_indexing_tasks": self.count_tasks()} if count else {}
+
+    def count_tasks(self) -> int:
+        return sum(self._tasks.count((database, kind)) for database, kinds in self._open.items() for kind in kinds)
 
     def get(self, database: stored.Database, kind: ObserverType[S]) -> S:
         if kind not in self._open[database]:

@@ -35,6 +35,7 @@ from ..execution.client_info import client_type, memory_bytes
 from ..execution.command import Command, CommandTable
 from ..execution.memory.defrag import Defragmenter
 from ..execution.memory.eviction import Eviction
+from ..execution.memory.eviction_hold import EvictionHold
 from ..execution.memory.heap import Heap
 from ..execution.memory.reclaiming import Reclaimer
 from ..execution.pubsub.events import KeyspaceEvents
@@ -208,7 +209,7 @@ class DataNode(Server):
             self.client_eviction,
             self._not_counted_bytes,
             lambda: None if self._migrations is None else self._migrations.reject_incoming(),
-            lambda: self._migrations is not None and self._migrations.forbids_eviction(),
+            EvictionHold(context.expiry_rule, self._is_memory_settling),
         )
         self.reclaimer = Reclaimer(
             context,
@@ -224,6 +225,11 @@ class DataNode(Server):
         self.before_serving.append(self.defragmenter.warn_if_unsupported)
         self.tasks += [self.reclaimer.run, self.reclaimer.run_defragmenter]
         self.cron.append(self.eviction.cron)
+
+    def _is_memory_settling(self) -> bool:
+        is_loading = self.state.is_loading or self.replication.async_loading
+        is_receiving = self._migrations is not None and self._migrations.has_foreign_keys()
+        return is_loading or is_receiving or self.observers.count_tasks() > 0
 
     def _watch_clock(self, clock: ControlledClock) -> ClockJumps:
         jumps = ClockJumps(clock, self.keyspace, self.blocking, self.reclaimer, self.observers)
@@ -318,6 +324,7 @@ class DataNode(Server):
             marker=self._protection,
             settings=settings,
             users=self.users,
+            eviction_hold=self.eviction.hold,
             shared_metadata=SharedMetadata(driver.core, context, blocking=blocking, router=router),
             is_loading=lambda: driver.core.replication.loading() or self.replication.async_loading,
         )
@@ -432,6 +439,7 @@ class DataNode(Server):
     def forget(self, client: Client) -> None:
         super().forget(client)
         self.replication.forget(client)
+        self.eviction.hold.tools.discard(client)
         if self._migrations is not None:
             self._migrations.forget(client)
 
@@ -441,7 +449,8 @@ class DataNode(Server):
 
     def _may_be_silent(self, client: Client) -> bool:
         # A rate-limited migration can be silent for long.
-        return super()._may_be_silent(client) or bool(self._migrations and self._migrations.slots_sent_by(client))
+        is_migrating = bool(self._migrations and self._migrations.slots_sent_by(client))
+        return super()._may_be_silent(client) or is_migrating or client in self.eviction.hold.tools
 
     def cut_off(self, ports: frozenset[int], *, inbound: bool, outbound: bool) -> None:
         if self._cluster is not None:

@@ -14,7 +14,7 @@ from pyredis_cluster.node.config.table import SECRET_LINES, is_per_node
 from ..._util import interrupts
 from ..._util.terminal import counted
 from ...admin.acl import apply_users, find_password, read_users
-from ...admin.catalog import KEEP_REVOKED, change_catalog, list_revocation_losses, read_status, set_entries
+from ...admin.catalog import encode_allowed, list_revocation_losses, read_status, set_entries
 from ...admin.durability import wait_for_aof
 from ...admin.evictions import list_setting_losses
 from ...admin.losses import Risk, require_allowed
@@ -93,7 +93,7 @@ def unset_command(operator: Operator, target: Target, names: tuple[str, ...], al
     with target.read() as topology:
         _show_unreachable(topology)
         require_allowed(list_setting_losses(topology, dict.fromkeys(names)), allowed)
-        version = change_catalog(topology.members.values(), "UNSET", names)
+        version = set_entries(topology.members.values(), {"UNSET": " ".join(names), **encode_allowed(allowed)})
         _report_change(operator, topology, version, names, "unset")
 
 
@@ -116,8 +116,7 @@ def change_values(
             elif name := next(filter(is_node_local, values), None):
                 raise _node_local_error(name)
             else:
-                condition = {} if Risk.REVOCATION in allowed else KEEP_REVOKED
-                version = set_entries(topology.members.values(), {**values, **condition})
+                version = set_entries(topology.members.values(), {**values, **encode_allowed(allowed)})
             if target.local is not None and (password := find_password(values)) is not None:
                 target.local.changed_password = password
                 target.local.save()

@@ -19,7 +19,7 @@ from rich.live import Live
 
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.evictions import require_no_evictions
+from ...admin.evictions import hold_eviction, require_no_evictions
 from ...admin.losses import Risk
 from ...backup.layout import Servers
 from ...backup.records import DatabaseMap, Snapshot
@@ -196,7 +196,9 @@ def import_command(
             )
             with ExitStack() as stack:
                 _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False, allowed=allowed)
-            IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
+            with cluster.read() as layout:
+                hold_eviction(layout.primaries, allows_eviction=Risk.EVICTION in allowed)
+                IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
         require_no_evictions(primaries)
 
 

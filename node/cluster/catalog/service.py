@@ -14,6 +14,7 @@ from pyredis_cluster.gossip.model import effects
 from ...execution.acl.users import Users
 from ...execution.client import Client
 from ...execution.context import NodeContext
+from ...execution.memory.eviction_hold import LIMIT_SETTINGS, EvictionHold
 from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError, as_text
 from ...storage.keyspace import metadata
@@ -24,7 +25,7 @@ from ..handshake import Purpose
 from ..streams import BusStreams
 from .local import FROZEN, NOT_CAUGHT_UP, LocalCatalog, Plan
 from .metadata import SharedMetadata, plan_adoption, read_metadata, to_writes
-from .model import BACKUP, REPLY_TIMEOUT_MS, SETTING, Catalog, Holding, Writes
+from .model import BACKUP, EVICTION, REPLY_TIMEOUT_MS, SETTING, Catalog, Holding, Writes
 from .protection import ProtectionMarker
 from .settings import SharedSettings, SharedUsers
 from .store import CatalogStore
@@ -73,12 +74,15 @@ class CatalogService:
         marker: ProtectionMarker,
         settings: SharedSettings,
         users: Users,
+        eviction_hold: EvictionHold,
         shared_metadata: SharedMetadata,
         is_loading: Callable[[], bool],
     ) -> None:
         self.users = SharedUsers(context.config, users, store.saved.catalog)
         self._driver = driver
         self._context = context
+        self._eviction_hold = eviction_hold
+        self._eviction_version = store.saved.catalog.version_of(EVICTION)
         self._is_loading = is_loading
         self._reactor = reactor
         self._settings = settings
@@ -200,7 +204,16 @@ class CatalogService:
     def _apply(self) -> None:
         self.users.apply(self.catalog, was_away=self._driver.core.health.is_catching_up)
         self._apply_settings()
+        self._allow_eviction()
         self.on_time_slice()
+
+    def _allow_eviction(self) -> None:
+        """End the eviction hold if a new change allows that, and no later change has set the limit."""
+        version = self.catalog.version_of(EVICTION)
+        limit_version = max(self.catalog.version_of(SETTING, name) for name in LIMIT_SETTINGS)
+        if version != self._eviction_version and version >= limit_version:
+            self._eviction_hold.end()
+        self._eviction_version = version
 
     def _apply_settings(self) -> None:
         self._settings.apply(self.catalog, is_loading=self._is_loading())

@@ -75,8 +75,7 @@ class SharedSettings:
     def apply(self, catalog: Catalog, *, is_loading: bool) -> None:
         entries = {name: entry for (name,), entry in catalog.select(SETTING).items() if name not in self._skipped}
         self.errors = {}
-        # `maxmemory` comes last, because it must not evict under a policy that is about to change.
-        for name in sorted(self._applied | entries, key=lambda name: name == "maxmemory"):
+        for name in self._applied | entries:
             if (entry := entries.get(name)) != self._applied.get(name):
                 try:
                     self._set(name, as_text(entry.value) if entry else None, is_loading=is_loading)

@@ -78,8 +78,6 @@ class Job:
     message: str = ""
     max_bytes_per_s: int = 0
     """The rate limit for the snapshot, or 0."""
-    may_evict: bool = True
-    """Whether the target may evict its own keys while the job runs."""
     keys_moved: int = 0
     paused_ms: int = 0
     """How long writes were paused for the handoff."""

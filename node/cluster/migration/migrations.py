@@ -78,8 +78,6 @@ class Migrations:
         self._requests = MigrationRequests(self.context, self.reactor, self.cluster, self.shards)
         self._ended: deque[Job] = deque(maxlen=JOBS_KEPT_MAX)
         self._cleaning: list[Job] = []
-        self._abandoned: list[Job] = []
-        """The incoming jobs that have failed, until their keys are purged."""
         self._pausing: dict[Job, int] = {}
         """The jobs for which writes are paused."""
         self._promotion_check: ConvergenceCheck | None = None
@@ -99,11 +97,11 @@ class Migrations:
 
     # Admin commands
 
-    def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0, *, may_evict: bool = True) -> Job:
+    def start(self, slots: Sequence[int], target_id: str, max_bytes_per_s: int = 0) -> Job:
         """Queue an outgoing job (CLUSTER MIGRATESLOTS), or raise CommandError."""
         unix_ms = self.context.clock.real_unix_ms
         job = Job(HOST.random_hex(20), True, tuple(sorted(slots)), self.cluster.my_id, target_id, unix_ms, unix_ms)
-        job.max_bytes_per_s, job.may_evict = max_bytes_per_s, may_evict
+        job.max_bytes_per_s = max_bytes_per_s
         self._queue(job)
         return job
 
@@ -282,7 +280,6 @@ class Migrations:
 
     def on_purge_progress(self) -> None:
         """Complete the jobs whose keys are gone, and wake incoming jobs that wait for empty slots."""
-        self._abandoned = [job for job in self._abandoned if self.purge.has_pending(job.slots)]
         for job in [*self._cleaning]:
             if not self.purge.has_pending(job.slots):
                 self._cleaning.remove(job)
@@ -449,8 +446,6 @@ class Migrations:
         self._ended.append(ended.job)
         if ended.job.state is not JobState.SUCCESS:
             self.purge.add(ended.job.slots)
-            if self.purge.has_pending(ended.job.slots):
-                self._abandoned.append(ended.job)
         elif ended.job.keys_moved:
             self.ask_replicas_to_save()
 
@@ -468,11 +463,9 @@ class Migrations:
         for found in [*self._incoming.values()]:
             found.release_replies()
 
-    def forbids_eviction(self) -> bool:
-        """Return whether the keys of a NOEVICT job take up memory here, although this node does not own them."""
-        # 1. `reshard` finds that the keys fit. 2. `config set` finds that the target fits into a lower limit.
-        # 3. The keys arrive, and the target evicts its own keys for them.
-        return not all(job.may_evict for job in (*self._abandoned, *(each.job for each in self._incoming.values())))
+    def has_foreign_keys(self) -> bool:
+        """Return whether keys of other nodes' slots are arriving or being purged."""
+        return bool(self._incoming) or self.purge.is_active
 
     def reject_incoming(self) -> None:
         """Fail all incoming jobs, because memory is over the limit and no other key can be evicted."""

@@ -251,8 +251,7 @@ class OutgoingMigration:
         self._link = _TargetLink(self, self._migrations.connector, self._address)
         verb = b"DELIVER" if self.job.is_requested else b"ESTABLISH"
         source, name = self.job.source_id.encode(), self.job.name.encode()
-        options = () if self.job.may_evict else (b"NOEVICT",)
-        await self._call(verb, source, name, b"SLOTSRANGE", *self.job.slot_bounds, *options)
+        await self._call(verb, source, name, b"SLOTSRANGE", *self.job.slot_bounds)
 
     async def _send_snapshot(self) -> None:
         job, migrations, databases = self.job, self._migrations, self._context.keyspace.databases

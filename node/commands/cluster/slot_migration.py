@@ -13,7 +13,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges
 from ...cluster.migration.job import Job, JobState
 from ...execution.client import Client
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
-from ...protocol.arguments.options import Options, flag, option, repeated
+from ...protocol.arguments.options import Options, option, repeated
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, array, bulk, integer
 from ...server.data_node import DataNode
@@ -76,22 +76,20 @@ def _parse_rate(word: bytes) -> int:
 class _MigrateOptions(Options):
     plans: Sequence[tuple[list[int], str]] = repeated("SLOTSRANGE", _parse_plan, takes=_plan_length)
     max_bytes_per_s: int = option("MAXRATE", _parse_rate, 0, once=True)
-    spares_keys: bool = flag("NOEVICT")
 
 
 @node_command("cluster|migrateslots", arity=-7, flags=FLAGS, since="9.0.0", group="cluster", categories="dangerous")
 def migrate_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end ...] NODE node-id [MAXRATE bytes] [NOEVICT] -> OK
+    """CLUSTER MIGRATESLOTS SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [MAXRATE bytes] -> OK
 
     Starts migrating slots and their keys to another primary. Ownership changes atomically at the end. MAXRATE
-    limits the bytes per second at which each job sends the existing keys. With NOEVICT, a job fails if its target
-    would have to evict a key.
+    limits the bytes per second at which each job sends the existing keys.
     Complexity: O(N) where N is the number of slots; the transfer runs in the background
     """
     require_cluster(server)
     options = _MigrateOptions.parse(args, 2)
     for slots, target_id in options.plans:
-        server.migrations.start(slots, target_id, options.max_bytes_per_s, may_evict=not options.spares_keys)
+        server.migrations.start(slots, target_id, options.max_bytes_per_s)
     return OK
 
 
@@ -201,7 +199,6 @@ def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     the source then sends DELIVER in place of ESTABLISH. After `SAVE name token`, the target sends the token once the
     keys are on its disk. A source with data files sends `TRACK slot token` before it uses MIGRATE, and afterwards
     repeats `CONFIRM slot token` until the reply is 1, which means that the target has saved those keys.
-    ESTABLISH ends with NOEVICT if MIGRATESLOTS had that option.
     Complexity: O(N) where N is the number of slots
     """
     cluster = server.cluster
@@ -223,8 +220,7 @@ def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if verb not in (b"ESTABLISH", b"DELIVER", b"REQUEST") or len(args) < 8:
         raise SyntaxError_
     peer_id, name = (word.decode("ascii", "replace") for word in args[3:5])
-    may_evict = args[-1].upper() != b"NOEVICT"
-    slots, unix_ms = tuple(sorted(_parse_ranges(args[6:] if may_evict else args[6:-1]))), client.clock.real_unix_ms
+    slots, unix_ms = tuple(sorted(_parse_ranges(args[6:]))), client.clock.real_unix_ms
     if verb == b"REQUEST":
         job = Job(name, True, slots, cluster.my_id, peer_id, unix_ms, unix_ms, is_requested=True)
         job.retries = parse_integer(args[5])
@@ -233,5 +229,4 @@ def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if args[5].upper() != b"SLOTSRANGE":
         raise SyntaxError_
     job = Job(name, False, slots, peer_id, cluster.my_id, unix_ms, unix_ms, is_requested=verb == b"DELIVER")
-    job.may_evict = may_evict
     return migrations.establish(client, args, job)

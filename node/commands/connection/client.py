@@ -12,7 +12,7 @@ from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_e
 from ...protocol.reply import NO_REPLY, OK, ONE, ZERO, integer
 from ...server.base import Server
 from ...server.data_node import DataNode
-from ..components import server_command
+from ..components import node_command, server_command
 from ..docs import container_help
 
 QUERY = "noscript loading stale"
@@ -191,6 +191,23 @@ def client_no_listeners(client: Client, args: list[bytes]) -> bytes:
         client.flags |= CLIENT_NO_LISTENERS
     else:
         client.flags &= ~CLIENT_NO_LISTENERS
+    return OK
+
+
+@node_command("client|hold-eviction", arity=3, flags=ADMIN, since="9.0.0", group=GROUP)
+def client_hold_eviction(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CLIENT HOLD-EVICTION <ON | OFF> -> OK
+
+    Keeps the node from evicting keys until this connection has closed and the data fits into maxmemory.
+    OFF lets the node evict at once, unless another connection or an import holds eviction.
+    Complexity: O(1)
+    """
+    hold = server.eviction.hold
+    if _parse_on_off(args[2]):
+        hold.begin(client)
+    else:
+        hold.tools.discard(client)
+        hold.end()
     return OK
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from ...cluster.catalog.local import Plan
-from ...cluster.catalog.model import BACKUP, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
+from ...cluster.catalog.model import BACKUP, EVICTION, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.revocations import plan_revocations
 from ...cluster.catalog.service import CatalogService, Outcome
 from ...cluster.catalog.settings import check_limits
@@ -75,12 +75,12 @@ def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes
 
 @node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="server")
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CATALOG SET name value [name value ...] [UNSET names] [IFVERSION n] [REVOKED KEEP] [NX | DRYRUN] -> varies
+    """CATALOG SET [name value ...] [UNSET names] [IFVERSION n] [REVOKED KEEP] [EVICT YES] [NX | DRYRUN] -> varies
 
     Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
     UNSET also unsets some settings, whose names are separated by spaces. IFVERSION fails if the catalog has another
-    version. REVOKED KEEP fails if a revoked login would work again. DRYRUN only returns the names and the values that
-    would be written.
+    version. REVOKED KEEP fails if a revoked login would work again. EVICT YES lets the nodes evict keys to meet their
+    maxmemory. DRYRUN only returns the names and the values that would be written.
 
     Complexity: O(N) where N is the size of the catalog
     """
@@ -88,11 +88,10 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if (options := [*map(bytes.upper, args[2 + 2 * len(values) :])]) not in ([], [b"NX"], [b"DRYRUN"]):
         raise SyntaxError_
     version = parse_integer(values.pop(b"ifversion")) if b"ifversion" in values else None
-    if (revoked := values.pop(b"revoked", b"").upper()) not in (b"", b"KEEP"):
-        raise SyntaxError_
+    keeps_revoked, may_evict = _pop_option(values, b"revoked", b"KEEP"), _pop_option(values, b"evict", b"YES")
     if (text := values.pop(USERS.encode(), None)) is not None:
         _require_local_command(server, client, b"ACL", b"SETUSER")
-    if values:
+    if values or may_evict:
         _require_local_command(server, client, b"CONFIG", b"SET")
     unset = _parse_names(client, values.pop(b"unset", b"").split())
     file = None if text is None else service.users.parse_file(text)
@@ -105,7 +104,9 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         writes = _plan_unset(unset, catalog) | service.users.plan(catalog, client.user.name, file, settings)
         if b"NX" in options and any(key in catalog.entries for key, value in writes.items() if value is not None):
             raise CommandError("The catalog already has one of these entries. Nothing was changed")
-        return writes | plan_revocations(catalog, writes, server.users, may_restore=not revoked)
+        if may_evict:
+            writes[EVICTION,] = b""
+        return writes | plan_revocations(catalog, writes, server.users, may_restore=not keeps_revoked)
 
     if b"DRYRUN" in options:
         _require_reader(server, client)
@@ -116,6 +117,12 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if file:
         actions.append(service.users.describe_change(file))
     return _change(server, client, args, ", ".join(actions), plan)
+
+
+def _pop_option(values: dict[bytes, bytes], name: bytes, word: bytes) -> bool:
+    if (given := values.pop(name, b"").upper()) not in (b"", word):
+        raise SyntaxError_
+    return bool(given)
 
 
 @node_command("catalog|unset", arity=-3, flags=_CHANGE, since="9.0.0", group="server")

@@ -8,6 +8,7 @@ from ...config.rewrite import rewrite
 from ...execution.acl.protected import is_allowed
 from ...execution.client import Client
 from ...execution.command import command
+from ...execution.memory.eviction_hold import LIMIT_SETTINGS
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import OK
 from ...server.data_node import DataNode
@@ -49,6 +50,8 @@ def config_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         protected=is_allowed(client, config.enable_protected_configs),
         loading=server.state.is_loading or server.replication.async_loading,
     )
+    if any(as_text(name).lower() in LIMIT_SETTINGS for name in args[2::2]):
+        server.eviction.hold.end()
     return OK
 
 

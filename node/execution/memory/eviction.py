@@ -33,7 +33,8 @@ from ..dispatch.dispatcher import Dispatcher
 from ..observability.latency import LatencyMonitor
 from .client_eviction import ClientEviction
 from .defrag import Defragmenter
-from .eviction_pool import POLICIES, Candidates
+from .eviction_hold import EvictionHold
+from .eviction_pool import POLICIES, Candidates, rank_policy
 
 STEP_NS_PER_TENACITY = 50_000
 TENACITY_GROWTH = 1.15
@@ -57,6 +58,10 @@ SLACK_SHARE = 2048
 
 OVERRUN_SHARE = 20
 """Background work may exceed the limit by 1/20, so that a full node or its replica can rebuild the indexes it had."""
+
+FULL_SHARE = 100
+FULL_MIN_BYTES = 256 << 10
+"""A node is merely full if it is within 1/100 of its limit, or within this many bytes."""
 
 GROWTH_PER_INPUT_BYTE = 8
 """An upper bound of the memory that small values take per byte of input."""
@@ -87,8 +92,7 @@ class Eviction:
     """Returns the memory that does not count towards the limit (Redis: freeMemoryGetNotCountedMemory)."""
     on_exhausted: Callable[[], None]
     """Called when memory is over the limit and no key can be evicted."""
-    is_forbidden: Callable[[], bool]
-    """Returns whether a slot migration has asked this node to keep its keys."""
+    hold: EvictionHold
 
     def __post_init__(self) -> None:
         self._config = self.context.config
@@ -98,6 +102,9 @@ class Eviction:
         self._policy = POLICIES["noeviction"]
         self._candidates: Candidates | None = None
         self.accesses: Accesses | None = None
+        self._limit = self._config.maxmemory, rank_policy(self._config.maxmemory_policy)
+        self._over_bytes = 0
+        """The distance from the limit at the last measurement. It is negative below the limit."""
         self._excess_bytes = 0
         """The amount still to be freed, as of the last measurement."""
         self._excluded_bytes = 0
@@ -105,7 +112,6 @@ class Eviction:
         """A request that was rejected in this iteration. The rest of its pipeline must not evict keys for it."""
         self._next_measurement_ns = 0
         self._is_checking = False
-        self._was_suspended = False
         self._dirty = 0
         self._input_bytes = 0
         """The total input from clients at the last measurement."""
@@ -143,6 +149,11 @@ class Eviction:
                 hooks.remove(self.evict_if_needed)
                 self._oversized_request = ()
         self.check_limit()
+        old_bytes, old_rank = self._limit
+        self._limit = limit_bytes, rank = config.maxmemory, rank_policy(config.maxmemory_policy)
+        if limit_bytes and (not old_bytes or limit_bytes < old_bytes or rank > old_rank):
+            self.hold.begin()  # CONFIG SET ends the hold at once, to evict as Redis does.
+            self._end_hold_if_data_fits(is_for_write=False)
 
     def _set_metric(self, metric: AccessMetric | None) -> None:
         self.accesses = (
@@ -160,6 +171,22 @@ class Eviction:
     def cron(self) -> None:
         if self.accesses is not None:
             self.accesses.tracks_reads = not self._state.shares_memory
+        self._end_hold_if_data_fits(is_for_write=False)
+
+    def _end_hold_if_data_fits(self, *, is_for_write: bool) -> None:
+        """End the hold after a step. On a node that is merely full, only an application's write does so.
+
+        Otherwise a tool's own connection could evict keys, or a cache that has filled up would reject writes for good.
+        """
+        if not self.hold.is_waiting_for_capacity():
+            return
+        limit_bytes = self._config.maxmemory
+        margin_bytes = max(limit_bytes // FULL_SHARE, FULL_MIN_BYTES)
+        over_max_bytes = margin_bytes if is_for_write or not limit_bytes else -margin_bytes
+        if self._over_bytes <= over_max_bytes or self._may_measure():
+            self._measure()
+        if self._over_bytes <= over_max_bytes:
+            self.hold.end()
 
     # Measuring
 
@@ -182,7 +209,7 @@ class Eviction:
         self.defragmenter.release()
         over_bytes = self.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
-        over_bytes -= self._excluded_bytes
+        self._over_bytes = over_bytes = over_bytes - self._excluded_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
         now_ms = self.context.clock.monotonic_ms
         if over_bytes > 0:
@@ -242,6 +269,7 @@ class Eviction:
             allowed_bytes += self.not_counted_bytes()  # This walks the backlog, so it is skipped while there is room.
         if self.allocated.latest() <= allowed_bytes:
             return True
+        self._end_hold_if_data_fits(is_for_write=True)
         if not self._may_evict() or self._has_candidates():
             self._set_admission_check(True)
             return True
@@ -261,11 +289,8 @@ class Eviction:
 
     # Evicting
 
-    def _is_suspended(self) -> bool:
-        return self.context.expiry_rule.is_importing or self.is_forbidden()
-
     def _has_candidates(self) -> bool:
-        return self._candidates is not None and not self._is_suspended() and self._candidates.has_any()
+        return self._candidates is not None and not self.hold.is_active() and self._candidates.has_any()
 
     def evict_if_needed(self) -> None:
         """If memory may be over the limit, evict for up to one step per write of this iteration."""
@@ -334,12 +359,8 @@ class Eviction:
 
     def _evict(self, has_time: Callable[[], bool]) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
-        was_suspended, self._was_suspended = self._was_suspended, self._is_suspended()
-        if self._candidates is None or self._was_suspended:
+        if self._candidates is None or self.hold.is_active():
             return False
-        if was_suspended:  # The last measurement may include the keys of a failed migration.
-            self._measure()
-            return True
         keyspace, journal, used_bytes = self._keyspace, self.context.journal, self.allocated.latest
         name, counted = (b"UNLINK", 1) if self._config.lazyfree_lazy_eviction else (b"DEL", 0)
         # Allocations by observers, such as invalidation messages, would distort the measurement.
@@ -382,6 +403,7 @@ class Eviction:
             return None
         if self.check_request_size(command, args) is not None:
             return OOM
+        self._end_hold_if_data_fits(is_for_write=True)
         if self._may_measure():
             self._measure()
         if self._excess_bytes <= 0 or (self._may_evict() and self._free_memory(self._step_ns())):

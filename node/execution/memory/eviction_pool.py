@@ -60,6 +60,11 @@ def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> C
     return MethodType(accesses.rank, database) if accesses is not None and policy.metric is not None else None
 
 
+def rank_policy(name: str) -> int:
+    """Order the policies by the keys that they may evict: none, those with a TTL, or all."""
+    return (name != "noeviction") + name.startswith("allkeys")
+
+
 class Candidates:
     """The keys to evict next."""
 

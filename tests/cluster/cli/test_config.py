@@ -183,7 +183,7 @@ def test_local_cluster_has_an_id_from_the_start() -> None:
     assert first == second
 
 
-def test_restore_checks_the_settings_before_it_loads_keys() -> None:
+def test_restore_applies_no_limit_that_its_keys_exceed() -> None:
     create("--nodes", 1)
     succeed("call", "setrange", "large", 8_000_000, "x")
     succeed("config", "set", "maxmemory", "6mb", "--allow-eviction")
@@ -191,8 +191,8 @@ def test_restore_checks_the_settings_before_it_loads_keys() -> None:
     succeed("config", "unset", "maxmemory")
     succeed("call", "flushall")
     assert "--allow-eviction" in fail("restore", "saved", "--settings")
-    assert "large" not in succeed("call", "keys", "*")
-    succeed("restore", "saved", "--settings", "--allow-eviction")
+    assert "large" in succeed("call", "keys", "*")
+    succeed("restore", "saved", "--replace", "--settings", "--allow-eviction")
 
 
 @pytest.mark.parametrize("options", [("--set", "save="), ("--durability", "sync")])

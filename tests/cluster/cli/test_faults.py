@@ -64,7 +64,7 @@ def limit_memory(node: Node, limit_bytes: int) -> None:
     node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", limit_bytes)
 
 
-def test_moves_count_the_index_and_fail_after_evictions(indexed: LocalCluster) -> None:
+def test_moves_count_the_index_and_evict_nothing(indexed: LocalCluster) -> None:
     source, target = indexed.nodes
     limit_memory(target, read(target, "used_memory") + 10_000_000)
     run(target, "rebalance", "--weight", f"{source.port}=0", "--dry-run")
@@ -73,8 +73,9 @@ def test_moves_count_the_index_and_fail_after_evictions(indexed: LocalCluster) -
     assert "do not fit" in run(target, "reshard", "--to", target.port, "--slots", 8192, "--yes", status=1)
     assert not read(target, "evicted_keys")
     goal = Goal(frozenset({target.call("CLUSTER", "MYID").decode()}), tuple(range(8192)))
-    with pytest.raises(OperatorError, match=r"do not fit|evicted keys"):  # An index can still grow after a handoff.
+    with pytest.raises(OperatorError, match=r"do not fit|out of memory"):  # An index can still grow after a handoff.
         Resharder([Address("127.0.0.1", target.port)], Access(), [goal], lambda _: None).run()
+    assert not read(target, "evicted_keys")
 
 
 def test_restore_counts_the_index_and_its_libraries(indexed: LocalCluster) -> None:
