@@ -20,7 +20,7 @@ class Risk(Enum):
     EVICTION = "--allow-eviction", "Proceed even if the keys would not fit into memory."
     MAJORITY = "--allow-majority-loss", "Proceed even if the cluster would give up the majority of its members."
     BACKUP = "--allow-backup-loss", "Proceed even if the last good backup would be deleted."
-    REVOCATION = "--allow-revoked-logins", "Proceed even if a revoked user or password would work again."
+    REVOCATION = "--allow-revoked-logins", "Proceed even if a revoked user, password or permission would work again."
 
     def __init__(self, flag: str, help_text: str) -> None:
         self.flag = flag

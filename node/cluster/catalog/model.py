@@ -26,7 +26,7 @@ HISTORY_MAX: Final = 128
 USERS: Final = "users"
 """The key `(USERS,)` has all users, as the lines of ACL LIST."""
 REVOKED: Final = "revoked"
-"""`(REVOKED,)` has the digests of the revoked logins, the oldest first."""
+"""`(REVOKED,)` has the digests of the revoked logins and permissions, the oldest first."""
 EVICTION: Final = "eviction"
 """`(EVICTION,)` is empty. Its version is that of the last change that was allowed to evict keys."""
 SETTING: Final = "setting"

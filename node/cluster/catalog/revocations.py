@@ -1,29 +1,30 @@
-"""Remember the logins that have been revoked, so that an outdated file or backup does not bring them back.
+"""Remember revoked logins and permissions, so that an outdated file or backup does not bring them back.
 
-A login is an enabled user with one of its passwords. The catalog keeps only a digest of each revoked login.
+A login is an enabled user with one of its passwords. The catalog keeps only a digest of each revoked login, and of
+each set of permissions that a user no longer has.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from hashlib import sha256
 from typing import Final
 
-from ...execution.acl.user import User, hash_password
-from ...execution.acl.users import DEFAULT_USER
+from ...execution.acl.user import hash_password
+from ...execution.acl.users import DEFAULT_USER, Users
 from ...protocol.errors import CommandError, as_text
 from .model import REVOKED, SETTING, USERS, Catalog, Writes
 
 REVOKED_MAX: Final = 4096
 _PASSWORD: Final = SETTING, "requirepass"
 _KEYS: Final = (USERS,), _PASSWORD
+_FLAGS: Final = b"on", b"off", b"nopass", b"sanitize-payload", b"skip-sanitize-payload"
 
 
-def plan_revocations(catalog: Catalog, writes: Writes, own_users: Iterable[User], *, may_restore: bool) -> Writes:
+def plan_revocations(catalog: Catalog, writes: Writes, own_users: Users, *, may_restore: bool) -> Writes:
     """Return the write that records what `writes` revoke. `own_users` apply if the catalog has no users.
 
     Raises:
-        CommandError: If a revoked login would work again, unless `may_restore` is set.
+        CommandError: If a revoked login or permission would work again, unless `may_restore` is set.
     """
     if writes.keys().isdisjoint(_KEYS):
         return {}
@@ -36,6 +37,12 @@ def plan_revocations(catalog: Catalog, writes: Writes, own_users: Iterable[User]
     if restored and not may_restore:
         names = ", ".join(sorted({f"'{as_text(after[each])}'" for each in restored}))
         raise CommandError(f"{names} could log in again with a revoked password, or without a password", "REVOKED")
+    old_rules, new_rules = _find_permissions(values), _find_permissions(values | writes)
+    for name in () if may_restore else sorted(old_rules.keys() & new_rules):
+        if _digest(name, new_rules[name]) in old and _is_wider(own_users, new_rules[name], old_rules[name]):
+            raise CommandError(f"'{as_text(name)}' would regain permissions that were revoked", "REVOKED")
+    before |= {_digest(name, rules): name for name, rules in old_rules.items()}
+    after |= {_digest(name, rules): name for name, rules in new_rules.items()}
     new = [each for each in dict.fromkeys([*old, *before]) if each not in after]
     return {} if new == old else {(REVOKED,): b" ".join(new[-REVOKED_MAX:])}
 
@@ -50,6 +57,22 @@ def _find_logins(values: Writes) -> dict[bytes, bytes]:
         if b"on" in rules:
             logins |= {_digest(name, proof): name for proof in proofs}
     return logins
+
+
+def _find_permissions(values: Writes) -> dict[bytes, bytes]:
+    """Return the rules for commands, keys, channels and databases by the user's name."""
+    return {
+        name: b" ".join(rule for rule in rules if rule not in _FLAGS and not rule.startswith(b"#"))
+        for _, name, *rules in (line.split(b" ") for line in (values[USERS,] or b"").split(b"\n"))
+    }
+
+
+def _is_wider(users: Users, new_rules: bytes, old_rules: bytes) -> bool:
+    try:
+        new, old = (users.parse(b"user any " + rules, "catalog")[b"any"].selectors for rules in (new_rules, old_rules))
+    except CommandError:  # The old rules name a missing module.
+        return True
+    return not all(any(each.includes(selector) for each in old) for selector in new)
 
 
 def _digest(name: bytes, proof: bytes) -> bytes:

@@ -113,6 +113,22 @@ class Selector:
         other.databases = self.databases
         return other
 
+    def includes(self, other: Selector) -> bool:
+        """Return whether this surely allows all that `other` does. Patterns are compared as text."""
+        has_commands = other.allowed <= self.allowed and all(
+            command in self.allowed or words <= self.first_arguments.get(command, set())
+            for command, words in other.first_arguments.items()
+        )
+        has_patterns = all(
+            each & self.patterns.get(name, Permission.NONE) == each for name, each in other.patterns.items()
+        )
+        return (
+            has_commands
+            and (self.all_keys or (not other.all_keys and has_patterns))
+            and (self.all_channels or (not other.all_channels and other.channels.keys() <= self.channels.keys()))
+            and (self.databases is None or (other.databases is not None and other.databases <= self.databases))
+        )
+
     # -- Rules
 
     def apply(self, rule: bytes) -> None:

@@ -168,3 +168,25 @@ def test_outdated_file_restores_a_login_only_with_the_flag(world: World, proof: 
         world.nodes[2].call("CATALOG", "SET", "users", f"user bob on {proof}", "REVOKED", "KEEP")
     start_runner(world, outdated, allowed={Risk.REVOCATION}).converge()
     start_runner(world, replace(outdated, replicas=2)).converge()
+
+
+@pytest.mark.parametrize(
+    ("wide", "narrow"),
+    [
+        ("+@all", "+@all -flushall"),
+        ("+select|0 +select|1", "+select|0"),
+        ("~*", "~a*"),
+        ("~a*", "%R~a*"),
+        ("&*", "&a"),
+        ("alldbs", "db=0"),
+        ("+get (+set ~a)", "+get"),
+    ],
+)
+@in_cluster
+def test_outdated_file_restores_permissions_only_with_the_flag(world: World, wide: str, narrow: str) -> None:
+    outdated, current = (file_of(world.nodes, users=f"user bob on >same {rules}") for rules in (wide, narrow))
+    for spec in (current, outdated, current):
+        start_runner(world, spec).converge()
+    with pytest.raises(LossRefused, match="'bob' would regain permissions"):
+        start_runner(world, outdated).converge()
+    start_runner(world, outdated, allowed={Risk.REVOCATION}).converge()
