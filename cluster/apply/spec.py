@@ -28,7 +28,7 @@ from ..errors import PlanError
 _T = TypeVar("_T")
 _TYPE_NAMES = {int: "an integer", str: "a string", list: "an array", dict: "a table"}
 _STORED_FIELDS = ("shards", "replicas", "durability", "entry_names", "replica_minimums")
-_REPLICA_MINIMUMS = (MIN_REPLICAS, "min-replicas-to-write")
+REPLICA_MINIMUMS = (MIN_REPLICAS, "min-replicas-to-write")
 
 
 @dataclass(frozen=True)
@@ -161,7 +161,7 @@ class _Parser:
 
         entries = sync_settings(replicas) if durability == "sync" else {}
         entries |= self._parse_settings(_require("settings", file.get("settings", {}), dict), len(nodes))
-        minimums = {name: int(entries[name]) for name in _REPLICA_MINIMUMS if name in entries}
+        minimums = {name: int(entries[name]) for name in REPLICA_MINIMUMS if name in entries}
         for name, count in minimums.items():
             if count > replicas:
                 raise PlanError(f"settings.{name}: with more than `replicas`, all writes would fail")

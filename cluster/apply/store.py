@@ -26,7 +26,7 @@ from ..admin.losses import Loss, Risk
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
 from .observe import Observation
-from .spec import ClusterSpec
+from .spec import REPLICA_MINIMUMS, ClusterSpec
 from .state import ClusterState
 from .steps import Step
 
@@ -85,6 +85,7 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
         writes = preview_entries(members, request)
     if not (changes := {name: value for name, value in writes.items() if value != catalog.get(name)}):
         return None
+    _require_enough_replicas(spec, cluster, writes)
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
     lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
     losses = (
@@ -95,6 +96,19 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
     return StoreSpec(
         (*lines, "store the desired state"), request | encode_allowed(allowed), changes, losses, is_partial
     )
+
+
+def _require_enough_replicas(spec: ClusterSpec, cluster: Observation, changed: Collection[str]) -> None:
+    """Raise PlanError if a setting that the file leaves alone needs more replicas than the file asks for."""
+    is_sync = spec.durability == "sync" if spec.durability else cluster.state.is_sync
+    for primary in cluster.topology.primaries:
+        for name, count in read_settings(primary.connection, REPLICA_MINIMUMS).items():
+            applies = name not in (*changed, *spec.entries) and (is_sync or name != "min-sync-replicas")
+            if applies and int(count) > spec.replicas:
+                raise PlanError(
+                    f"replicas: with {spec.replicas}, all writes would fail, because {primary.address} has "
+                    f"{name} {count}. Give a lower value under [settings]."
+                )
 
 
 def _list_member_losses(spec: ClusterSpec, state: ClusterState) -> Iterator[Loss]:

@@ -190,3 +190,12 @@ def test_outdated_file_restores_permissions_only_with_the_flag(world: World, wid
     with pytest.raises(LossRefused, match="'bob' would regain permissions"):
         start_runner(world, outdated).converge()
     start_runner(world, outdated, allowed={Risk.REVOCATION}).converge()
+
+
+@pytest.mark.parametrize("setting", ["min-sync-replicas", "min-replicas-to-write"])
+@simulated(topology="cluster", shards=1, replicas=2, is_sync=True)
+def test_file_cannot_have_fewer_replicas_than_the_nodes_need(world: World, setting: str) -> None:
+    world.nodes[0].call("CATALOG", "SET", setting, 2)
+    with pytest.raises(PlanError, match=f"has {setting} 2"):
+        start_runner(world, file_of(world.nodes)).converge()
+    start_runner(world, file_of(world.nodes, **{setting: "1"})).converge()

@@ -67,7 +67,8 @@ def _describe(world: World, shards: int, replicas: int) -> ClusterSpec:
 
 def choose_spec(run: Injection) -> ClusterSpec:
     """Choose any number of shards and replicas that the nodes allow."""
-    replicas = run.rng.randint(min(1, run.world.settings.replicas), 2)
+    settings = run.world.settings
+    replicas = run.rng.randint(max(min(1, settings.replicas), settings.min_sync_replicas), 2)
     shards = run.rng.randint(1, len(run.world.data_nodes) // (1 + replicas))
     run.hit(detail=f"{shards}x{1 + replicas}")
     return _describe(run.world, shards, replicas)
