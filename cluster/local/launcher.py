@@ -477,11 +477,7 @@ class LaunchedCluster:
         self._require_no_running_copy(access)
         for node in starting:
             require_free_ports(self.bind, node.port, node.gateway_port, standalone=self.standalone)
-            config_path = self.node_directory(node.port) / CONFIG_NAME
-            try:
-                _unpin_config(config_path)
-            except OSError as error:
-                raise LaunchError(f"cannot use {config_path}: {error.strerror}") from error
+            self.prepare_config(node)
         launches = [
             Launch(node.arguments, self.log_path(node.port), self.node_directory(node.port)) for node in starting
         ]
@@ -496,6 +492,15 @@ class LaunchedCluster:
         except BaseException:
             processes.kill([node.process for node in new if node.process is not None])
             raise
+
+    def prepare_config(self, node: LaunchedNode) -> Path:
+        """Make a node's config file usable wherever the directory is now, and return it. Raises LaunchError."""
+        path = self.node_directory(node.port) / CONFIG_NAME
+        try:
+            _unpin_config(path)
+        except OSError as error:
+            raise LaunchError(f"cannot use {path}: {error.strerror}") from error
+        return path
 
     def _require_no_running_copy(self, access: Access) -> None:
         """Keep the nodes of two copies from forming one cluster, as they have the same IDs, ports and secret."""

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from ..admin.connections import Access
 from ..admin.membership import fail_over
+from ..admin.settings import read_settings
 from ..admin.topology import Member, Topology, read_topology
-from ..errors import OperatorError
+from ..errors import NodeRefused, OperatorError
 from .fork_server import ForkServer
-from .launcher import LaunchedCluster
+from .launcher import LaunchedCluster, LaunchedNode
+
+TRIAL_TIMEOUT_S = 120.0
 
 
 def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[str], None]) -> None:
@@ -18,7 +23,7 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
 
     Raises:
         OperatorError: Before any restart, if a node is stopped or a primary that owns or imports slots has no replica
-            to spare.
+            to spare. Before a node is stopped, if that node would not start again.
     """
     cluster.require_cluster_mode()
     cluster.require_directories()
@@ -40,6 +45,7 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
     with _shared_fork_server(cluster):
         for node_id, node in nodes.items():
             with read_topology(cluster.addresses, access) as topology:
+                _require_able_to_start(cluster, node, topology.find(node_id))
                 _hand_over(topology, topology.find(node_id), report)
             cluster.stop([node])
             cluster.start([node], access)
@@ -61,6 +67,21 @@ def _shared_fork_server(cluster: LaunchedCluster) -> Iterator[None]:
             yield
     finally:
         cluster.fork_server = None
+
+
+def _require_able_to_start(cluster: LaunchedCluster, node: LaunchedNode, member: Member) -> None:
+    if cluster.command.argv:  # Another program may have other directives.
+        return
+    command = [sys.executable, "-P", "-m", "pyredis_cluster.local.trial_start", cluster.prepare_config(node).name]
+    with suppress(NodeRefused):  # CONFIG may be hidden.
+        command += read_settings(member.connection, ("port", "tls-port", "gateway-port", "metrics-port")).values()
+    try:
+        subprocess.run(
+            command, cwd=cluster.node_directory(node.port), capture_output=True, timeout=TRIAL_TIMEOUT_S, check=True
+        )
+    except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
+        reason = (error.stderr or b"").decode(errors="replace").strip() or error
+        raise OperatorError(f"node {node.port} would not start again, so it was left running:\n{reason}") from None
 
 
 def _rank(member: Member) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 from pathlib import Path
 
 import pytest
@@ -117,3 +118,27 @@ def test_files_of_a_cluster_replace_only_its_own_keys(options: tuple[object, ...
         assert "would overwrite keys" in fail(*words, "--replace")
     assert "production" in succeed("call", "get", "key")
     succeed("import", aof, "--replace", "--allow-data-loss")
+
+
+def test_rolling_restart_stops_no_node_that_would_not_start() -> None:
+    create("--nodes", 2, "--replicas", 1, "--tls", "--set", "appendonly=yes")
+    succeed("call", "set", "key", "kept")
+    cluster = LaunchedCluster.load(DEFAULT_DIRECTORY)
+    config = cluster.node_directory(cluster.nodes[1].port) / "redis.conf"
+    original = config.read_text()
+    (junk := config.with_name("junk")).write_text("junk" * 16)
+    junk.chmod(0o600)
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        for line, reason in {
+            "tls-key-file junk": "TLS",
+            "aclfile junk": "ACL",
+            "loadmodule missing.py": "module",
+            "cluster-secret-file junk": "cluster secret",
+            f"metrics-port {other.getsockname()[1]}": "Failed listening",
+        }.items():
+            config.write_text(f"{original}{line}\n")
+            assert reason in fail("restart", "--rolling").partition("would not start again")[2]
+            assert all(node.alive for node in cluster.nodes)
+    config.write_text(original)
+    succeed("restart", "--rolling")
+    assert "kept" in succeed("call", "get", "key")
