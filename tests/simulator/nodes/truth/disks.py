@@ -19,6 +19,14 @@ def _is_last_copy(version: Version, kept: list[Version], elected: list[Version])
     return not is_dropped and any(each.is_write and each.is_acknowledged for each in version.since(shared))
 
 
+def is_copy_lost(before: Candidates, after: Candidates, *, kept: list[Version], elected: list[Version]) -> bool:
+    """Return whether a full sync has lost writes, whichever of its candidates the copy had before and has now."""
+    # The old and the new leader can make the same change after an election. The copy has only one of those versions.
+    return all(
+        _is_last_copy(old, [new, *kept], [*filter(new.includes, elected)]) for new in reversed(after) for old in before
+    )
+
+
 class Disks:
     """Raises a node's `Promise` whenever the node, or the documentation, says that something is saved."""
 
@@ -47,9 +55,9 @@ class Disks:
         saved = [self._set_aside.setdefault(each.number, before) for each in files if isinstance(each, File)]
         # "A server without persistence syncs even if it cannot write the file."
         is_excused = not (copy.is_persistent or self._world.settings.is_cluster)
-        kept = [*copy.candidates, *(shard.history.head for shard in shards), *chain.from_iterable(saved)]
-        elected = [each for shard in shards for each in shard.elected if copy.may_include(each)]
-        if not is_excused and all(_is_last_copy(version, kept, elected) for version in before):
+        kept = [*(shard.history.head for shard in shards), *chain.from_iterable(saved)]
+        elected = [each for shard in shards for each in shard.elected]
+        if not is_excused and is_copy_lost(before, copy.candidates, kept=kept, elected=elected):
             text = f"{copy} has replaced {before[-1]} with {copy.lowest}, and has not set it aside"
             self._world.timeline.fail("lost-copy", text)
 
