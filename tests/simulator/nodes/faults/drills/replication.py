@@ -138,6 +138,7 @@ def evict(run: Injection) -> None:
     primary, *_ = choose_shard(run)
     key = f"volatile-{choose_key(run, primary)}"
     primary.call("SET", key, 1, "EX", 10**6)
+    require(run, lambda: not primary.data.eviction.hold.is_active(), "an earlier step still holds eviction")
     primary.machine.used_memory_bytes = 2 << 30
     require(run, lambda: not primary.call("EXISTS", key), f"{key} is not evicted")
     primary.machine.used_memory_bytes = MEMORY_BYTES
