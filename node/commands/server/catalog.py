@@ -75,12 +75,12 @@ def catalog_create(server: DataNode, client: Client, args: list[bytes]) -> bytes
 
 @node_command("catalog|set", arity=-4, flags=_CHANGE, since="9.0.0", group="server")
 def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CATALOG SET [name value ...] [UNSET names] [IFVERSION n] [REVOKED KEEP] [EVICT YES] [NX | DRYRUN] -> varies
+    """CATALOG SET name value [name value ...] [NX | DRYRUN] -> varies
 
     Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
-    UNSET also unsets some settings, whose names are separated by spaces. IFVERSION fails if the catalog has another
-    version. REVOKED KEEP fails if a revoked login would work again. EVICT YES lets the nodes evict keys to meet their
-    maxmemory. DRYRUN only returns the names and the values that would be written.
+    Four more pairs are options. `UNSET names` unsets settings, whose names are separated by spaces. `IFVERSION n` fails
+    if the catalog has another version. `REVOKED KEEP` fails if a revoked login or permission would work again.
+    `EVICT YES` lets the nodes evict keys to meet their maxmemory. DRYRUN only returns what would be written.
 
     Complexity: O(N) where N is the size of the catalog
     """
