@@ -19,7 +19,7 @@ from .host.memory import (
     warn_of_container_limit,
     warn_of_overcommit,
 )
-from .networking.listeners import ListenError
+from .networking.listeners import ListenError, require_free_client_ports
 from .server.base import Server
 from .server.data_node import DataNode
 from .server.dataless import RelayServer, SentinelServer
@@ -142,6 +142,7 @@ def run_node(config: Config, on_ready: Callable[[Server], None] | None = None) -
     supervision.started()
     try:
         watch_open_files(config)
+        require_free_client_ports(config)
         server = create_server(config)
         _configure_process(server, supervision)
         status = trio.run(_serve, server, supervision, on_ready, strict_exception_groups=True)

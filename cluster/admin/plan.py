@@ -75,6 +75,13 @@ def allocate_slots(primary_count: int) -> list[tuple[int, int]]:
     return [(low, high - 1) for low, high in pairwise(bounds)]
 
 
+def choose_replicas(given: int | None, data_nodes: int) -> int:
+    """Return the replicas per primary, by default 1. Three nodes become three primaries, as with redis-cli."""
+    if given is not None:
+        return given
+    return 0 if data_nodes in (1, 3) else 1
+
+
 def plan_layout(nodes: Sequence[Address], replicas: int) -> list[ShardLayout]:
     """Lay out a new cluster on one host. The primaries come first, and leftover nodes become additional replicas.
 

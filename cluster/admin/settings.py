@@ -36,6 +36,11 @@ def read_settings(connection: AdminConnection, patterns: Iterable[str]) -> dict[
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
+def read_shared_settings(connection: AdminConnection) -> dict[str, str]:
+    """Return a node's values, apart from secrets and node-local directives."""
+    return read_settings(connection, [*sorted(_COMPARED), _MODULE_DIRECTIVES])
+
+
 def apply_settings(connection: AdminConnection, values: Mapping[str, str]) -> None:
     """Set all of the values on a node, or none of them and raise NodeRefused."""
     try:
@@ -56,8 +61,7 @@ def persist_settings(connection: AdminConnection, values: Mapping[str, str]) -> 
 def find_missing_settings(topology: Topology, new_node: AdminConnection) -> dict[str, str]:
     """Return the values that most nodes have and a new node lacks, apart from secrets and node-local directives."""
     connections = [member.connection for member in topology.members.values() if not member.myself.is_witness]
-    patterns = [*sorted(_COMPARED), _MODULE_DIRECTIVES]
-    own, *others = in_parallel(lambda connection: read_settings(connection, patterns), [new_node, *connections])
+    own, *others = in_parallel(read_shared_settings, [new_node, *connections])
     return {
         name: value
         for (name, value), count in Counter(item for values in others for item in values.items()).items()

@@ -10,7 +10,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.durability import MIN_REPLICAS, Durability, sync_settings
-from ..admin.plan import Address, ShardLayout, plan_layout
+from ..admin.plan import Address, ShardLayout, choose_replicas, plan_layout
 from ..admin.settings import read_settings
 from ..admin.topology import Member, Topology, read_member
 from ..admin.waiting import describe_unjoined, describe_unready, wait_until_members
@@ -35,7 +35,7 @@ class CreateResult:
 
 def create_cluster(
     addresses: Sequence[Address],
-    replicas: int,
+    replicas: int | None,
     access: Access,
     report: Callable[[str], None],
     answer_timeout_s: float = 0.0,
@@ -49,7 +49,7 @@ def create_cluster(
     Raises:
         OperatorError: If a node is unreachable, holds data or belongs to another cluster, or if a step keeps failing.
     """
-    plan_layout(addresses, replicas)  # Reject bad arguments before contacting any node.
+    plan_layout(addresses, replicas or 0)  # Reject bad arguments before contacting any node.
     connections = [AdminConnection(address, access) for address in addresses]
     with ExitStack() as stack:
         for connection in connections:
@@ -59,6 +59,7 @@ def create_cluster(
         else:
             members = in_parallel(read_member, connections)
         data_nodes = [each for each in members if not each.myself.is_witness]
+        replicas = choose_replicas(replicas, len(data_nodes))
         shards = len(plan_layout([each.address for each in data_nodes], replicas))
         spec = ClusterSpec(shards, replicas, tuple(addresses), keeps_spares=False)
         if durability == "sync":

@@ -11,7 +11,7 @@ from typing import Any
 from pyredis_cluster.client.protocol.command_table import COMMAND_TABLE, Target, find_spec
 from pyredis_cluster.node.protocol.quoting import quote, split_args
 
-from ..admin.connections import Access
+from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, Topology
 from ..errors import OperatorError
@@ -95,23 +95,42 @@ def scan_page(session: Session, topology: Topology, cursor: str, pattern: str, k
             raise OperatorError("The node with this page is no longer a reachable primary. Search again.")
         del node_ids[: node_ids.index(node_id)]
     options = ["MATCH", pattern, "COUNT", str(PAGE_KEYS), *(["TYPE", kind] if kind else [])]
-    keys: list[bytes] = []
+    keys: list[dict[str, Any]] = []
     for _ in range(SCANS_PER_PAGE_MAX):
         if not node_ids or len(keys) >= PAGE_KEYS:
             break
         args = [word.encode(errors="replace") for word in ("SCAN", position, *options)]
-        next_cursor, found = require_success(session.ask(topology.members[node_ids[0]].address, args)).items
+        address = topology.members[node_ids[0]].address
+        next_cursor, found = require_success(session.ask(address, args)).items
         position = next_cursor.text
-        keys += (key.data for key in found.items)
+        keys += _summarize_keys(session, address, [key.data for key in found.items])
         if position == "0":
             del node_ids[0]
     return {
         "cursor": f"{node_ids[0]}:{position}" if node_ids else "0",
-        "keys": [quote(key).decode() for key in sorted(keys)],
+        "keys": sorted(keys, key=lambda each: each["key"]),
         "missing": [
             f"{node.view.address} is unreachable" for node in topology.unreachable.values() if node.view.ranges
         ],
     }
+
+
+def _summarize_keys(session: Session, address: Address, keys: list[bytes]) -> list[dict[str, Any]]:
+    """Return the keys of one node with their types and TTLs, which are None if the node does not reveal them."""
+    if not keys:
+        return []
+    with AdminConnection(address, session.access) as connection:
+        if session.database:
+            connection.call("SELECT", session.database)
+        replies = connection.pipeline([(name, key) for key in keys for name in ("TYPE", "PTTL")])
+    return [
+        {
+            "key": quote(key).decode(),
+            "type": kind.decode() if isinstance(kind, bytes) else None,
+            "ttl_ms": ttl_ms if isinstance(ttl_ms, int) else None,
+        }
+        for key, kind, ttl_ms in zip(keys, replies[::2], replies[1::2], strict=True)
+    ]
 
 
 def require_success(reply: Reply) -> Reply:

@@ -24,6 +24,9 @@ ITEMS_SHOWN_MAX = 256
 CHARACTERS_SHOWN_MAX = 1 << 20
 PLOTTED_SAMPLES_MAX = 2000
 
+Rows = list[dict[str, str]]
+"""A value that is shown as a table. Each row maps the headings to quoted cells."""
+
 
 def _truncate(reply: Reply) -> Reply:
     items = tuple(map(_truncate, reply.items[:ITEMS_SHOWN_MAX]))
@@ -36,6 +39,11 @@ def _format_start(reply: Reply) -> str:
 
 def _format_scan(reply: Reply) -> str:
     return _format_start(reply.items[1])
+
+
+def _tabulate(reply: Reply, *headings: str) -> Rows:
+    cells = [format_reply(item) for item in _truncate(reply).items]
+    return [dict(zip(headings, pair, strict=True)) for pair in zip(cells[::2], cells[1::2], strict=True)]
 
 
 def _format_json(reply: Reply) -> str:
@@ -60,7 +68,7 @@ class Preview(NamedTuple):
 
     command: bytes
     note: str = "The first elements, up to 4 KiB of each."
-    format: Callable[[Reply], str] = _format_start
+    format: Callable[[Reply], str | Rows] = _format_start
     reads_whole_value: bool = False
 
 
@@ -69,9 +77,9 @@ _SUMMARY = "A summary, because this type does not keep its items."
 PREVIEWS = {
     "string": Preview(b"GETRANGE 0 4095", _START),
     "list": Preview(b"LRANGE 0 99"),
-    "hash": Preview(b"HSCAN 0 COUNT 100", format=_format_scan),
+    "hash": Preview(b"HSCAN 0 COUNT 100", format=lambda reply: _tabulate(reply.items[1], "Field", "Value")),
     "set": Preview(b"SSCAN 0 COUNT 100", format=_format_scan),
-    "zset": Preview(b"ZRANGE 0 99 WITHSCORES"),
+    "zset": Preview(b"ZRANGE 0 99 WITHSCORES", format=lambda reply: _tabulate(reply, "Member", "Score")),
     "array": Preview(b"ARSCAN 0 18446744073709551614 LIMIT 100"),
     "stream": Preview(b"XRANGE - + COUNT 100"),
     "ReJSON-RL": Preview(b"JSON.GET", _START, _format_json, reads_whole_value=True),
@@ -115,7 +123,7 @@ def _read_samples(session: Session, key: bytes) -> list[tuple[int, float | None]
     return [(time_ms, value if math.isfinite(value) else None) for time_ms, value in samples]
 
 
-def _read_value(session: Session, key: bytes, preview: Preview, size_bytes: int) -> str:
+def _read_value(session: Session, key: bytes, preview: Preview, size_bytes: int) -> str | Rows:
     if preview.reads_whole_value and size_bytes > SERIALIZED_MAX_BYTES:
         return "(not shown: the value is too large. Read a part of it in the console.)"
     name, *options = preview.command.split()
@@ -123,4 +131,5 @@ def _read_value(session: Session, key: bytes, preview: Preview, size_bytes: int)
         reply = require_success(session.run([name, key, *options]))
     except NodeUnreachable as error:  # also raised for a reply that is too large
         return f"(not shown: {error})"
-    return format_reply(reply) if reply == NULL else preview.format(reply)[:CHARACTERS_SHOWN_MAX]
+    shown = format_reply(reply) if reply == NULL else preview.format(reply)
+    return shown[:CHARACTERS_SHOWN_MAX] if isinstance(shown, str) else shown

@@ -20,6 +20,7 @@ from ..admin.catalog import read_catalog, read_status
 from ..admin.connections import in_parallel
 from ..admin.durability import MIN_REPLICAS
 from ..admin.recovery import describe_outages
+from ..admin.settings import read_shared_settings
 from ..admin.topology import Member, NodeView, Topology, on_each
 from ..admin.waiting import describe_disagreement
 from ..errors import OperatorError
@@ -28,6 +29,7 @@ from ..resharding.fix_plan import PrimaryState, SlotRepair, plan_fix
 from ..resharding.slot_keys import count_keys
 
 CLOCK_SKEW_MAX_S = 1
+_MEANT_TO_DIFFER = frozenset({"replica-priority", "replica-announced", "cluster-replica-no-failover"})
 
 
 class FindingGroup(NamedTuple):
@@ -159,6 +161,29 @@ def _check_catalog(members: Sequence[Member]) -> Iterator[Finding]:
         yield from examine_catalog(str(address), status.list_problems(latest), status.differences)
     for difference in describe_differences(users):
         yield Finding(Kind.USERS_DIFFER, f"the nodes differ in user {difference}")
+    reported = {each.removeprefix("setting ") for status in statuses.values() for each in status.differences}
+    yield from _compare_settings([member for member in members if member.address in statuses], reported)
+
+
+def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator[Finding]:
+    """Compare each replica's settings with its primary's, except those that are already `reported`."""
+    by_id = {}
+    results = on_each(lambda member: read_shared_settings(member.connection), members)
+    for member, result in zip(members, results, strict=True):
+        if isinstance(result, OperatorError):
+            yield Finding(Kind.CATALOG_UNREADABLE, f"cannot compare the settings of {member.address}")
+        else:
+            by_id[member.node_id] = member, result
+    for replica, own in by_id.values():
+        if replica.myself.primary_id not in by_id:
+            continue
+        primary, expected = by_id[replica.myself.primary_id]
+        for name in sorted((own.keys() & expected.keys()) - _MEANT_TO_DIFFER - reported):
+            if own[name] != expected[name]:
+                detail = f"replica {replica.address} differs from its primary {primary.address} in {name}"
+                may_be_secret = "." in name  # It belongs to a module.
+                values = "" if may_be_secret else f": {own[name]!r} instead of {expected[name]!r}"
+                yield Finding(Kind.SETTINGS_DIFFER, detail + values)
 
 
 def _is_aof_off_by_choice(members: Sequence[Member]) -> bool:

@@ -819,20 +819,20 @@ def _unpin_config(path: Path) -> None:
         write_atomically(path, format_config(kept), 0o600)
 
 
-def require_no_cluster(directory: Path) -> None:
-    """Raise LaunchError if a directory already holds a cluster."""
+def require_no_cluster(directory: Path, create_options: Sequence[object] = ()) -> None:
+    """Raise LaunchError if a directory already holds a cluster. The error suggests `create` with the options."""
     if (directory / DESCRIPTION_NAME).exists():
-        raise _already_exists_error(directory)
+        raise _already_exists_error(directory, create_options)
 
 
-def _already_exists_error(directory: Path) -> LaunchError:
+def _already_exists_error(directory: Path, create_options: Sequence[object] = ()) -> LaunchError:
     where = directory_arguments(directory)
     unused = next(path for number in count(2) if not (path := Path(f"{directory.absolute()}-{number}")).exists())
     return LaunchError(
         f"{directory} already holds a cluster.\n"
         f"To start its stopped nodes: `{format_command('start', *where)}`\n"
         f"To delete it: `{format_command('destroy', *where)}`\n"
-        f"To create another one: `{format_command('create', '--dir', unused, '--port', 0)}`"
+        f"To create another one: `{format_command('create', *create_options, '--dir', unused, '--port', 0)}`"
     )
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from .._util.invocation import format_command
@@ -38,12 +40,12 @@ def find_cluster(
 ) -> LaunchedCluster:
     """Return the cluster in `directory`, or raise LaunchError.
 
-    Without a directory, use the default one, or else a registered cluster that has all the ports in `names`.
+    Without a directory, use the project's cluster, or else a registered cluster that has all the ports in `names`.
     """
     if directory is not None:
         return _load_and_register(directory, command)
     ports = [port for name in names if (port := _port_of(name)) is not None]
-    here = _load_and_register(DEFAULT_DIRECTORY, command) if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists() else None
+    here = _load_and_register(nearest, command) if (nearest := _find_project_directory()) else None
     if here is not None and _has_ports(here, ports):
         return here
     others = local_clusters(command)
@@ -65,6 +67,20 @@ def find_cluster(
         )
     hint = _suggest_others(others)
     raise LaunchError(f"there is no cluster in this directory. Run `{format_command('create')}` to create one{hint}.")
+
+
+def _find_project_directory() -> Path | None:
+    """Return the default directory of the working directory, or else of the nearest parent that has a cluster.
+
+    A parent's cluster must belong to this user. Anyone can put one in /tmp, and `start` would run its modules.
+    """
+    if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists():
+        return DEFAULT_DIRECTORY
+    with suppress(OSError):
+        for directory in (parent / DEFAULT_DIRECTORY for parent in Path.cwd().parents):
+            if os.path.exists(directory / DESCRIPTION_NAME) and directory.lstat().st_uid == os.geteuid():
+                return directory
+    return None
 
 
 def _load_and_register(directory: Path, command: NodeCommand | None) -> LaunchedCluster:

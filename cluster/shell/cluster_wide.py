@@ -1,4 +1,4 @@
-"""Run the commands that concern all keys, scripts or functions on every shard, and merge their replies."""
+"""Run the commands that concern several shards, and merge their replies."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import random
 from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import NamedTuple
+
+from pyredis_cluster.client.protocol.command_table import COMMAND_TABLE, Combine, Target, find_spec
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from ..admin.connections import in_parallel
 from ..admin.plan import Address
@@ -99,3 +102,24 @@ def _scan(args: Sequence[bytes], primaries: Sequence[Primary], ask: Ask) -> Repl
     cursor, keys = int(reply.items[0].data), reply.items[1]
     next_cursor = cursor * len(primaries) + index if cursor else (index + 1) % len(primaries)
     return Reply("*", items=(Reply("$", b"%d" % next_cursor), keys))
+
+
+def run_by_slot(args: Sequence[bytes], run: Callable[[Sequence[bytes]], Reply]) -> Reply | None:
+    """Split a command such as MGET as the bundled client does, up to the first error. Return None for any other."""
+    spec = find_spec(args, COMMAND_TABLE)
+    if spec is None or spec.target is not Target.SPLIT or (len(args) - 1) % spec.step:
+        return None
+    by_slot: dict[int, list[int]] = {}
+    for position in range(1, len(args), spec.step):
+        by_slot.setdefault(key_slot(args[position]), []).append(position)
+    replies: list[Reply] = []
+    values: dict[int, Reply] = {}
+    for _, positions in sorted(by_slot.items()):  # In slot order, few parts need a redirect.
+        reply = run([args[0], *(arg for at in positions for arg in args[at : at + spec.step])])
+        if reply.is_error:
+            return Reply("-", reply.data + b" (the command has run for %d of %d slots)" % (len(replies), len(by_slot)))
+        replies.append(reply)
+        values.update(zip(positions, reply.items, strict=False))
+    if spec.combine is Combine.ORDER:
+        return Reply("*", items=tuple(values[position] for position in sorted(values)))
+    return _sum(replies) if spec.combine is Combine.SUM else _first(replies)

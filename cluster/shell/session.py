@@ -1,7 +1,7 @@
 """A connection that follows redirects between nodes, as `redis-cli -c` does.
 
 The user, RESP version and database are restored on each new node. A command is resent only if it certainly did not
-run. Commands such as KEYS and FLUSHALL cover all shards.
+run. Commands such as KEYS and FLUSHALL cover all shards, and those such as MGET are split by slot.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from ..admin.connections import Access
 from ..admin.plan import Address
 from ..admin.topology import ClusterIdentity, parse_cluster_nodes
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
-from .cluster_wide import find_primaries, is_cluster_wide, run_cluster_wide
+from .cluster_wide import find_primaries, is_cluster_wide, run_by_slot, run_cluster_wide
 from .replies import LimitedStream, Reply, ReplyError, read_reply
 
 REDIRECTS_MAX = 16
@@ -57,7 +57,7 @@ class Session(Closeable):
         on_push: Callable[[Reply], None] = lambda _reply: None,
     ) -> None:
         self._known = list(seeds)
-        self._access = access
+        self.access = access
         self._resp = resp
         self._follow = follow
         self._reply_max_bytes = reply_max_bytes
@@ -102,6 +102,15 @@ class Session(Closeable):
                 return run_cluster_wide(args, primaries, self.ask) if primaries else self._exchange(args)
             if not _is_standalone(nodes):
                 return Reply("-", nodes.data + b" (this command needs CLUSTER NODES to find all shards)")
+        reply = self._run_with_redirects(args)
+        if self._follow and not is_transactional and reply.is_error and reply.data.startswith(b"CROSSSLOT "):
+            reply = run_by_slot(args, self._run_with_redirects) or reply
+        self._track_state(args, reply)
+        if args[0].upper() in (b"AUTH", b"HELLO") and self.queued is None and not reply.is_error:
+            self._verify_identity()  # The previous user may have lacked the permission.
+        return reply
+
+    def _run_with_redirects(self, args: Sequence[bytes]) -> Reply:
         reply = self._exchange(args)
         for _ in range(REDIRECTS_MAX):
             target = self._redirect(reply)
@@ -109,9 +118,6 @@ class Session(Closeable):
                 break
             self._move(*target, asking=reply.data.startswith(b"ASK "))
             reply = self._exchange(args)
-        self._track_state(args, reply)
-        if args[0].upper() in (b"AUTH", b"HELLO") and self.queued is None and not reply.is_error:
-            self._verify_identity()  # The previous user may have lacked the permission.
         return reply
 
     def ask(self, address: Address, args: Sequence[bytes], node_id: str | None = None) -> Reply:
@@ -122,7 +128,7 @@ class Session(Closeable):
         try:
             with Session(
                 [address],
-                self._access,
+                self.access,
                 database=self.database,
                 resp=self._resp,
                 follow=False,
@@ -165,7 +171,7 @@ class Session(Closeable):
         raise NodeUnreachable("; ".join(failures[:1] if len(failures) == 1 else ["no node is reachable", *failures]))
 
     def _connect(self, address: Address) -> None:
-        tls = self._access.context
+        tls = self.access.context
         try:
             connected = open_socket(address.endpoint, address.port, CONNECT_TIMEOUT_MS)
             if tls is not None:
@@ -181,8 +187,8 @@ class Session(Closeable):
         if address not in self._known:
             self._known.append(address)
         commands: list[tuple[Argument, ...]] = []
-        if self._access.password is not None or self._access.username != "default":
-            commands.append(("AUTH", self._access.username, self._access.password or ""))
+        if self.access.password is not None or self.access.username != "default":
+            commands.append(("AUTH", self.access.username, self.access.password or ""))
         if self._resp == 3:
             commands.append(("HELLO", 3))
         if self.database:
@@ -297,7 +303,7 @@ class Session(Closeable):
             self.database = int(args[1])
         elif name == b"RESET":
             self.database, self._resp, self.queued, self._is_watching = 0, 2, None, False
-            self._access = replace(self._access, username="default", password=None)
+            self.access = replace(self.access, username="default", password=None)
         elif name == b"AUTH":
             self._log_in(*args[1:])
         elif name == b"HELLO" and len(args) > 1:
@@ -311,7 +317,7 @@ class Session(Closeable):
 
     def _log_in(self, *login: bytes) -> None:
         *user, password = (word.decode("utf-8", "surrogateescape") for word in login)
-        self._access = replace(self._access, username=user[0] if user else "default", password=password)
+        self.access = replace(self.access, username=user[0] if user else "default", password=password)
 
 
 def _is_standalone(error: Reply) -> bool:

@@ -226,6 +226,25 @@ class Config:
         elif not (name in DEPRECATED and len(args) == 1):
             raise ConfigError("Bad directive or wrong number of arguments")
 
+    @classmethod
+    def check_settings(cls, settings: Sequence[tuple[str, str]]) -> None:
+        """Raise ConfigError if a file with these names and quoted values would not load. Skip those of modules."""
+        config = cls()
+        for name, value in settings:
+            try:
+                if "." not in REDIS_MODULE_NAMES.get(name.lower(), name):
+                    config._apply_line(_encode(f"{name} {value}"), number=0, depth=0)
+            except ConfigError as error:
+                raise ConfigError(f"cannot set '{name}': {error}.{config._suggest_name(name.lower())}") from None
+        for name in filter(config._is_rejected, config.table):
+            raise ConfigError(UNSUPPORTED.format(name))
+
+    def _suggest_name(self, name: str) -> str:
+        from difflib import get_close_matches
+
+        similar = [] if name in self.table else get_close_matches(name, self.table, 1, cutoff=0.8)
+        return f" Did you mean '{similar[0]}'?" if similar else ""
+
     def _parse(self, directive: Directive, args: Sequence[str]) -> Any:
         value = directive.parse(args, getattr(self, directive.attribute))
         if directive.check is not None:

@@ -157,6 +157,10 @@ class Kind(Enum):
         "warning", "tools", "The nodes disagree on a setting of sync mode",
         "Use `config set` to give all the same. If that does not help, check their bus connections.",
     )
+    SETTINGS_DIFFER = (
+        "warning", "tools", "A replica has other settings than its primary",
+        "A failover would change how the shard behaves. Give all nodes the same value with `config set`.",
+    )
     MODULES_DIFFER = (
         "warning", "tools", "The nodes have different modules",
         "Load the same version on all nodes, or its data may fail to replicate or migrate.",
@@ -171,7 +175,7 @@ class Kind(Enum):
     )
     CATALOG_UNREADABLE = (
         "warning", "tools", "Users and settings could not be checked",
-        "Log in as a user who may run CATALOG STATUS and ACL LIST.",
+        "Log in as a user who may run CATALOG STATUS, ACL LIST and CONFIG GET.",
     )
     SLOW_DISK = (
         "warning", "node", "A node's disk is slow",

@@ -93,7 +93,8 @@ def _examine_certificates(name: str, info: Info) -> Iterator[Finding]:
 
 def _examine_sync_mode(name: str, info: Info) -> Iterator[Finding]:
     state = info.get("cluster_sync_state")
-    if state != "witness" and info.get("aof_enabled") == "0":
+    is_damaged = "damaged" in info.get("cluster_data_flags", "")  # Such a node opens its AOF only after a full sync.
+    if state != "witness" and not is_damaged and info.get("aof_enabled") == "0":
         yield Finding(
             Kind.SYNC_WITHOUT_AOF,
             f"{name} has no AOF, so a crash of its whole shard loses acknowledged writes despite sync mode",

@@ -40,10 +40,11 @@ class ListenError(Exception):
     """A port or Unix socket cannot be opened."""
 
 
-def listen(address: str, port: int, backlog: int) -> socket.socket | None:
+def listen(address: str, port: int, backlog: int | None) -> socket.socket | None:
     """Return a non-blocking socket that listens on an address of the `bind` directive.
 
     Return None if the address starts with `-` and is not available. Raise `ListenError` for any other failure.
+    Without a `backlog`, the socket is only bound.
     """
     host = address.removeprefix("-")
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -55,7 +56,8 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         sock.bind((name, port))
-        sock.listen(backlog)
+        if backlog is not None:
+            sock.listen(backlog)
     except OSError as error:
         if sock is not None:
             sock.close()
@@ -65,6 +67,14 @@ def listen(address: str, port: int, backlog: int) -> socket.socket | None:
         raise ListenError(f"Failed listening on port {port} (TCP), aborting.") from None
     sock.setblocking(False)
     return sock
+
+
+def require_free_client_ports(config: Config) -> None:
+    """Raise ListenError if a client port is in use, so that a node can fail before it has created any file."""
+    for port in filter(None, (config.port, config.tls_port)):
+        for address in config.bind:
+            if sock := listen(address, port, backlog=None):
+                sock.close()
 
 
 @dataclass(eq=False)

@@ -131,7 +131,7 @@ def test_hostile_keys_and_values_are_only_text(page: Page, cluster: LocalCluster
         client.config_set("slowlog-log-slower-than", 10_000)
     open_page(page, "Keys")
     page.get_by_role("button", name=HOSTILE).click()
-    expect(page.locator("#value")).to_contain_text("<script>alert(2)</script>")
+    expect(page.locator("#value td")).to_have_text([HOSTILE, "<script>alert(2)</script>"])
     assert not page.locator("#page img, #page script").count()
     open_page(page, "Workload")
     expect(page.get_by_role("cell", name=HOSTILE)).to_have_count(3)  # big keys, and two nodes' slow logs
@@ -150,7 +150,7 @@ def test_json_key_is_found_by_type_and_shown(page: Page, cluster: LocalCluster) 
     expect(page.locator(".keys button")).to_have_count(2)
     page.get_by_label("Type").fill("ReJSON-RL")
     page.keyboard.press("Enter")
-    expect(page.locator(".keys button")).to_have_text(["document"])
+    expect(page.locator(".keys button span")).to_have_text(["document", "ReJSON-RL", "no TTL"])
     page.get_by_role("button", name="document").click()
     expect(page.locator("#value pre")).to_have_text(f'{{"a":"{HOSTILE}"}}')
 

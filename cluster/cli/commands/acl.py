@@ -25,7 +25,7 @@ def acl() -> None:
     """Manage ACL users on all nodes."""
 
 
-@acl.command()
+@acl.command(short_help="Apply an ACL file to all nodes.")
 @click.argument("file", type=click.File("rb"))
 @click.option("--masteruser", help="Also change the user as which the nodes log in to each other.")
 @click.option(

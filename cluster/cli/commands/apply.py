@@ -20,7 +20,7 @@ from ..options import FiniteRange, Operator, allow_options, confirm, login_optio
 from .slots import max_rate_option
 
 
-@click.command()
+@click.command(short_help="Form, scale or repair the cluster that a file describes.")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @click.option("--create", is_flag=True, help="Form a new cluster from empty nodes.")
 @click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")

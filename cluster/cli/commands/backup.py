@@ -57,7 +57,7 @@ def _bar(operator: Operator, what: str) -> Iterator[tuple[Progress, TaskID]]:
         yield bar, bar.add_task(what, total=None)
 
 
-@click.command()
+@click.command(short_help="Write a consistent backup to a directory or to S3.")
 @click.argument("path", metavar="DIRECTORY", type=location_value)
 @click.option("--every", "period_s", type=period_value, metavar="1h", help="Repeat at this interval until interrupted.")
 @click.option("--keep", type=click.IntRange(1), help="With --every, keep only this many backups.")

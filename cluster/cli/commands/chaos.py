@@ -34,7 +34,7 @@ _SEED_MAX = 1_000_000
 _PROBLEMS_SHOWN_MAX = 5
 
 
-@click.command()
+@click.command(short_help="Inject faults into a local cluster, and measure the outages.")
 @click.option(
     "--duration",
     "duration_s",

@@ -33,7 +33,7 @@ def config() -> None:
     """Read or change settings on all nodes."""
 
 
-@config.command("get")
+@config.command("get", short_help="Show settings, and where nodes differ.")
 @click.argument("patterns", nargs=-1, required=True, metavar="PATTERN...")
 @with_target
 def get_command(operator: Operator, target: Target, patterns: tuple[str, ...]) -> None:
@@ -71,7 +71,9 @@ def _show_setting(name: str, nodes: Mapping[str, Mapping[str, str]], *, is_secre
         click.echo(f"{name} {shown}" + (f"  # only on {', '.join(addresses)}" if len(by_value) > 1 else ""))
 
 
-@config.command("set", context_settings={"ignore_unknown_options": True})  # A value may be negative.
+@config.command(
+    "set", short_help="Change settings on all nodes.", context_settings={"ignore_unknown_options": True}
+)  # A value may be negative.
 @click.argument("words", nargs=-1, required=True, metavar="NAME VALUE [NAME VALUE]...")
 @allow_options(Risk.DATA, Risk.EVICTION, Risk.REVOCATION)
 @with_target
@@ -83,7 +85,7 @@ def set_command(operator: Operator, target: Target, words: tuple[str, ...], allo
     change_values(operator, target, _parse_pairs(words), allowed)
 
 
-@config.command("unset")
+@config.command("unset", short_help="Go back to the value in each node's config file.")
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
 @allow_options(Risk.DATA, Risk.EVICTION)
 @with_target

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, nullcontext
 from functools import partial
 from pathlib import Path
 
 import click
 from click.core import ParameterSource
-from pyredis_cluster.node.config.kinds import quote_argument
+from pyredis_cluster.node.config.config import Config
+from pyredis_cluster.node.config.kinds import ConfigError, quote_argument
+from pyredis_cluster.node.config.table import SECRET_LINES
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
@@ -18,7 +20,7 @@ from ..._util.terminal import counted
 from ...admin.catalog import set_entries
 from ...admin.connections import Access, TlsFiles
 from ...admin.durability import DURABILITIES, MIN_REPLICAS, SYNC_SETTINGS, Durability, durability_settings
-from ...admin.plan import Address, ShardLayout, plan_layout
+from ...admin.plan import Address, ShardLayout, choose_replicas, plan_layout
 from ...admin.sentinel import SERVICE_NAME, GroupStatus, read_group, wait_for_group
 from ...admin.settings import read_settings
 from ...admin.survival import read_losses
@@ -31,6 +33,7 @@ from ...local.launcher import (
     DEFAULT_DIRECTORY,
     NODES_MAX,
     LaunchedCluster,
+    check_setting,
     directory_arguments,
     module_directive,
     prepare,
@@ -38,7 +41,7 @@ from ...local.launcher import (
 )
 from ...local.locate import local_clusters
 from ...local.ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, PortClaims, PortTaken, used_ports
-from ...local.sentinel import REPLICAS, SENTINELS
+from ...local.sentinel import REPLICAS, SENTINELS, select_settings
 from ..foreground import attached, foreground_option
 from ..options import FiniteRange, Operator, address_value, directory_option, local_access, login_options
 
@@ -72,13 +75,13 @@ durability_option = click.option(
 )
 
 
-@click.command()
+@click.command(short_help="Create a cluster of new local nodes, or of running nodes.")
 @click.argument("addresses", nargs=-1, type=_node_address_value, metavar="[HOST:PORT]...")
 @click.option(
     "--nodes", type=click.IntRange(1, NODES_MAX), default=6, show_default=True, help="Number of nodes to start."
 )
 @click.option(
-    "--replicas", type=click.IntRange(0), show_default="1, or 0 for a single node", help="Replicas per primary."
+    "--replicas", type=click.IntRange(0), show_default="1, or 0 for one or three nodes", help="Replicas per primary."
 )
 @click.option("--standalone", is_flag=True, help="Start one ordinary server without cluster mode instead.")
 @click.option("--sentinel", is_flag=True, help="Start a standalone primary, two replicas and three Sentinels instead.")
@@ -147,7 +150,6 @@ def create(
     if addresses:
         if given.intersection(_LOCAL_ONLY):
             raise click.UsageError("options for new local nodes cannot be combined with HOST:PORT addresses")
-        replicas = _replicas_or_default(replicas, len(addresses))
         with operator.console.status("joining") as display:
             created = create_cluster(addresses, replicas, access, display.update, wait_s or 0.0, durability)
         _report_joined(operator, created)
@@ -163,13 +165,14 @@ def create(
     elif sentinel:
         replicas = REPLICAS if replicas is None else replicas
         nodes = 1 + replicas
-    replicas, sentinels = _replicas_or_default(replicas, nodes), SENTINELS if sentinel else 0
+    replicas, sentinels = choose_replicas(replicas, nodes), SENTINELS if sentinel else 0
     directives = [*durability_settings(durability, replicas).items()]
     directives = [*(each for each in directives if each[0] not in dict(settings)), *settings]
     directives += _password_directives(access, dict(settings))
     directives += map(module_directive, modules)
     place = directory or DEFAULT_DIRECTORY
-    require_no_cluster(place)
+    _check_settings(select_settings(settings, is_sentinel=False) if standalone or sentinel else settings)
+    require_no_cluster(place, [*_repeat_options(ctx, given - {"directory", "port", "gateway_port"})])
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
     with PortClaims(bind, standalone=standalone or sentinel) as claims, ExitStack() as stack:
@@ -207,6 +210,29 @@ def create(
         report()
 
 
+def _check_settings(settings: Sequence[tuple[str, str]]) -> None:
+    """Reject an invalid --set here, because a node would blame a line of a file that the user has never seen."""
+    for name, value in settings:
+        check_setting(name, value)
+    try:
+        Config.check_settings(settings)
+    except ConfigError as error:
+        raise click.BadParameter(str(error), param_hint="--set") from None
+
+
+def _repeat_options(ctx: click.Context, names: set[str]) -> Iterator[object]:
+    """Yield these options again for a suggested command, with placeholders for secrets."""
+    for option in ctx.command.params:
+        if option.name not in names:
+            continue
+        for value in ctx.params[option.name] if option.multiple else [ctx.params[option.name]]:
+            yield option.opts[0]
+            if option.name == "settings":
+                yield f"{value[0]}={'SECRET' if value[0].lower() in SECRET_LINES else value[1]}"
+            elif value is not True:
+                yield "PASSWORD" if option.name == "password" else value
+
+
 def _start_cluster(cluster: LaunchedCluster, access: Access, nodes: int, replicas: int) -> CreateResult:
     shards = plan_layout(cluster.addresses[:nodes], replicas)
     cluster.lay_out(shards)
@@ -233,10 +259,6 @@ def _password_directives(access: Access, settings: dict[str, str]) -> list[tuple
     if not access.password or "requirepass" in settings:
         return []
     return [("requirepass", quote_argument(access.password))]
-
-
-def _replicas_or_default(replicas: int | None, nodes: int) -> int:
-    return min(1, nodes - 1) if replicas is None else replicas
 
 
 def _claim_ports(claims: PortClaims, first: int, count: int, gateway_port: int | None) -> range:

@@ -100,7 +100,7 @@ def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snap
         raise OperatorError(f"cannot read {path}: {error.strerror}") from error
 
 
-@click.command("import")
+@click.command("import", short_help="Copy a running Redis, an RDB file or AOFs into the cluster.")
 @click.argument("sources", metavar="[SOURCE]...", type=source_value, nargs=-1)
 @click.option("--follow", is_flag=True, help="Keep applying the source's writes until interrupted.")
 @click.option("--cutover", is_flag=True, help="Catch up, pause the source's writes, and say when to switch.")
@@ -278,7 +278,7 @@ def _format_status(shard: ShardStatus) -> str:
     return text if shard.lag_bytes is None else f"{text}, {format_bytes(shard.lag_bytes)} behind"
 
 
-@click.command()
+@click.command(short_help="Compare the keys with a running Redis or an RDB file.")
 @click.argument("source", type=source_value)
 @_source_options
 @with_target

@@ -12,7 +12,7 @@ from ...errors import OperatorError
 from ..options import confirm
 
 
-@click.command()
+@click.command(short_help="Check or repair data files offline.")
 @click.argument("path", type=click.Path(exists=True, path_type=Path))
 @click.option("--repair", is_flag=True, help="Drop what is damaged, and keep the original files. Stop the node first.")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask before a repair.")

@@ -20,7 +20,7 @@ from ...admin.sentinel import wait_for_group
 from ...admin.topology import read_topology
 from ...errors import LaunchError, OperatorError
 from ...local import processes
-from ...local.launcher import LaunchedCluster, LaunchedNode
+from ...local.launcher import LaunchedCluster, LaunchedNode, directory_arguments
 from ...local.locate import find_named_node, local_clusters
 from ...local.logs import Logs
 from ...local.rolling_restart import rolling_restart
@@ -196,6 +196,9 @@ def kill(operator: Operator, cluster: LaunchedCluster, nodes: tuple[str, ...], s
 @with_local
 def destroy(operator: Operator, cluster: LaunchedCluster, yes: bool) -> None:
     """Kill a local cluster and delete its data."""
+    if click.get_current_context().params["directory"] is None and (where := directory_arguments(cluster.directory)):
+        command = format_command("destroy", *where)
+        raise LaunchError(f"there is no cluster in this directory. To delete that of a parent folder, run `{command}`.")
     count = counted(len(cluster.nodes), "node")
     if not yes:
         confirm(f"Remove {count} in {cluster.directory} and delete {_describe_data(cluster)}?", yes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from itertools import chain
 from typing import IO, Any
 
 import click
@@ -32,6 +33,18 @@ from .shell import call, open_command
 from .slots import fix, rebalance, reshard
 from .verify import verify
 
+COMMANDS_BY_TASK: dict[str, tuple[click.Command, ...]] = {
+    "Set up": (create, apply, config, acl, completion),
+    "Work with data": (open_command, call, functions),
+    "Monitor": (status, check, dashboard, events, logs),
+    "Scale and repair": (scale, reshard, rebalance, add_node_command, del_node_command, failover, fix),
+    "Back up and import": (backup, restore, inspect, import_command, diff),
+    "Control local nodes": (list_command, start, stop, restart, kill, destroy),
+    "Rehearse failures": (chaos, verify),
+}
+"""The sections of `--help`."""
+_ALIASES = {"shell": "open", "cli": "open"}
+
 _MAY_HOLD_PASSWORD = re.compile(r"pass|auth|secret|://.*@|^(--set=)?user=|^setuser$", re.IGNORECASE)
 
 
@@ -49,10 +62,21 @@ class Interrupted(click.ClickException):
 
 
 class OperatorGroup(click.Group):
-    """A group that lists its commands in the order they were added, and prints OperatorError as a message."""
+    """A group that lists its commands by task, and prints OperatorError as a message."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, _ALIASES.get(cmd_name, cmd_name))
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))
+        for task, commands in COMMANDS_BY_TASK.items():
+            with formatter.section(task):
+                formatter.write_dl(
+                    [(f"{each.name:{width}}", each.get_short_help_str(sys.maxsize)) for each in commands]
+                )
 
     def invoke(self, ctx: click.Context) -> Any:
         try:
@@ -85,41 +109,7 @@ def cli(ctx: click.Context) -> None:
     ctx.ensure_object(Operator)
 
 
-for _command in (
-    create,
-    apply,
-    status,
-    dashboard,
-    open_command,
-    call,
-    logs,
-    events,
-    list_command,
-    functions,
-    config,
-    acl,
-    check,
-    reshard,
-    rebalance,
-    scale,
-    fix,
-    backup,
-    restore,
-    inspect,
-    import_command,
-    diff,
-    failover,
-    add_node_command,
-    del_node_command,
-    start,
-    stop,
-    restart,
-    kill,
-    destroy,
-    chaos,
-    verify,
-    completion,
-):
+for _command in chain.from_iterable(COMMANDS_BY_TASK.values()):
     cli.add_command(_command)
 
 

@@ -122,7 +122,7 @@ def check(operator: Operator, target: Target, with_data: bool) -> None:
         sys.exit(1)
 
 
-@click.command()
+@click.command(short_help="Show recent failures, elections and slot migrations.")
 @click.option("--lines", "-n", type=click.IntRange(1), default=100, show_default=True, help="Show the last N events.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @with_named_target

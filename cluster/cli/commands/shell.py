@@ -24,7 +24,7 @@ _database_option = click.option(
 )
 
 
-@click.command(context_settings=_PASS_THROUGH_ARGUMENTS)
+@click.command(context_settings=_PASS_THROUGH_ARGUMENTS, short_help="Run one Redis command.")
 @click.option("--all", "where", flag_value="all", help="Run on every node.")
 @click.option("--primaries", "where", flag_value="primary", help="Run on every primary.")
 @click.option("--replicas", "where", flag_value="replica", help="Run on every replica.")

@@ -371,7 +371,7 @@ def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -
         operator.console.print(f"  {len(move.slots):>6} slots from {source.address} to {target.address}")
 
 
-@click.command()
+@click.command(short_help="Repair slots that have no single owner, and stray keys.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--replace", is_flag=True, help="If two copies of a key differ, keep the one being moved.")
 @click.option(

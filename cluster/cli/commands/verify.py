@@ -44,7 +44,10 @@ def _number_option(flag: str, name: str, kind: Any, text: str) -> Callable[[Call
     return click.option(flag, name, type=kind, default=getattr(_DEFAULTS, name), show_default=True, help=text)
 
 
-@click.command(epilog=f"{_FAULT_LIST}\n\n{_GROUP_FAULT_LIST}")
+@click.command(
+    epilog=f"{_FAULT_LIST}\n\n{_GROUP_FAULT_LIST}",
+    short_help="Check the consistency guarantees on a temporary cluster.",
+)
 @_number_option("--duration", "duration_s", FiniteRange(0), "Start no more faults after this many seconds.")
 @click.option("--faults", "fault_count", type=click.IntRange(1), help="Run until this many faults have been injected.")
 @click.option("--seed", type=int, help="Repeat the fault schedule of an earlier run.")

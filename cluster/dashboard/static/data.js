@@ -38,6 +38,14 @@ export function workload(root) {
   );
 }
 
+const describeTtl = (ms) => (ms == null ? "TTL unknown" : ms < 0 ? "no TTL" : `expires in ${age(ms / 1000)}`);
+
+/** Return a table of a hash's fields or a sorted set's members. */
+function pairs(rows) {
+  const columns = Object.keys(rows[0] ?? {}).map((heading) => [heading, (row) => h("span.mono", unquote(row[heading]))]);
+  return h(".pairs", { tabindex: 0 }, table(Object.fromEntries(columns), rows));
+}
+
 export function keys(root) {
   const [pattern, type, database] = [h("input.mono", { value: "*" }), h("input.mono", { placeholder: "any", size: 9 }), databaseInput()];
   const [list, value] = [h("div"), h("div", { id: "value" }, h("p.muted", "Select a key."))];
@@ -48,8 +56,10 @@ export function keys(root) {
     load(list, async () => {
       const page = await api("scan", { ...query, cursor: cursors.at(-1) });
       const step = (label, isPossible, to) => button(label, () => showPage(query, to), { disabled: isPossible ? null : "" });
+      const row = ({ key, type, ttl_ms }) =>
+        h("button", { onclick: () => showKey(query.database, key) }, h("span.mono", unquote(key)), type && badge("info", type), h("span.muted.small", describeTtl(ttl_ms)));
       return [
-        h(".keys", page.keys.map((key) => h("button.mono", { onclick: () => showKey(query.database, key) }, unquote(key)))),
+        h(".keys", page.keys.map(row)),
         missingNotes(page),
         h(
           ".toolbar",
@@ -68,12 +78,11 @@ export function keys(root) {
       const found = await api("key", { database, key });
       if (found.type === "none") return h("p.muted", "This key no longer exists.");
       samples = found.samples;
-      const ttl = found.ttl_ms == null ? "TTL unknown" : found.ttl_ms < 0 ? "no TTL" : `expires in ${age(found.ttl_ms / 1000)}`;
       return [
         h("p.mono", h("b", unquote(key))),
-        h("p", badge("info", found.type), h("span.muted", ` ${bytes(found.size_bytes)} · ${ttl} · ${found.address}`)),
+        h("p", badge("info", found.type), h("span.muted", ` ${bytes(found.size_bytes)} · ${describeTtl(found.ttl_ms)} · ${found.address}`)),
         holder,
-        h("pre", { tabindex: 0 }, found.value),
+        Array.isArray(found.value) ? pairs(found.value) : h("pre", { tabindex: 0 }, found.value),
         h("p.muted.small", found.note),
       ];
     });

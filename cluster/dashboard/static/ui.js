@@ -85,7 +85,8 @@ export function bytes(value) {
 }
 
 export function age(seconds) {
-  return seconds < 120 ? `${Math.round(seconds)} s` : `${Math.round(seconds / 60)} min`;
+  const [unit, size] = Object.entries({ days: 86400, h: 3600, min: 60 }).find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
+  return `${Math.round(seconds / size)} ${unit}`;
 }
 
 export function clock(unixMs, fractionalSecondDigits) {

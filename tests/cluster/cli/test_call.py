@@ -45,6 +45,14 @@ def test_keyspace_commands_cover_all_shards(cluster: LocalCluster, index: int) -
     assert pipe(url, "dbsize", "flushall", "dbsize", "set a 1", "randomkey") == ["40", "OK", "0", "OK", "a"]
 
 
+def test_commands_are_split_by_slot_except_in_a_transaction(cluster: LocalCluster) -> None:
+    lines = "mset a 1 b 2 c 3 {a}x 4", "mget c a none {a}x b a", "exists a b a none", "del a b none"
+    assert pipe(cluster.url, *lines) == ["OK", "3", "1", "", "4", "2", "1", "3", "2"]
+    for line in "multi\nmset a 1 b 2\nexec", "msetnx a 1 b 2", "mset a 1 b 2 c":
+        assert "CROSSSLOT" in run("open", cluster.url, answer=line).output
+    assert pipe(cluster.url, "exists a b") == ["0"]
+
+
 def test_only_a_node_local_command_names_its_node(cluster: LocalCluster) -> None:
     node = cluster.nodes[1]
     for line in ("config set maxmemory 0", "acl log reset", "memory purge", "eval return(1) 0", "info"):

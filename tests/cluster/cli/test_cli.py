@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import sys
 from collections.abc import Iterator
@@ -67,6 +68,9 @@ def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> N
         (("create", "127.0.0.1:7000", "--nodes", "3"), "cannot be combined with HOST:PORT"),
         (("create", "--wait", "3"), "--wait requires the HOST:PORT"),
         (("create", "--set", "appendonly"), "'appendonly' is not of the form NAME=VALUE"),
+        (("create", "--set", "maxmemry=1gb"), "Did you mean 'maxmemory'?"),
+        (("create", "--set", "maxmemory=much"), "--set: cannot set 'maxmemory': argument must be a memory value"),
+        (("create", "--set", "mptcp=yes"), "'mptcp' is not supported"),
         (("create", "--user", "app"), "new nodes have no user 'app'"),
         (("create", "--gateway-port", "7501"), "the nodes use that port themselves"),
         (("create", "127.0.0.1:7000", "--foreground"), "cannot be combined with HOST:PORT"),
@@ -117,9 +121,9 @@ def test_a_node_that_dies_at_start_shows_its_log_and_leaves_nothing(tmp_path: Pa
 
 @pytest.mark.system
 def test_invalid_setting_shows_the_nodes_error(tmp_path: Path) -> None:
-    result = run("create", "--port", free_ports(6), "--dir", tmp_path / "c", "--set", "no-such-directive=1")
+    result = run("create", "--port", free_ports(6), "--dir", tmp_path / "c", "--set", "no-such.directive=1")
     assert result.exit_code == 1
-    assert "no-such-directive" in result.output
+    assert "no-such.directive" in result.output
     assert not (tmp_path / "c").exists()
 
 
@@ -134,6 +138,18 @@ def test_help_lists_the_commands_in_lifecycle_order() -> None:
     output = run("--help").output
     positions = [output.index(f"\n  {name} ") for name in ("create", "status", "reshard", "stop", "destroy", "chaos")]
     assert positions == sorted(positions)
+
+
+@pytest.mark.parametrize("group", ["", "acl", "config", "functions"])
+def test_help_has_a_complete_summary_on_one_line_for_each_command(group: str) -> None:
+    output = CliRunner().invoke(cli, [*group.split(), "--help"], terminal_width=78).output
+    for name in (cli.commands[group] if group else cli).commands:
+        assert re.search(rf"^  {name} .*[^.]\.$", output, re.MULTILINE), name
+
+
+@pytest.mark.parametrize("alias", ["shell", "cli"])
+def test_other_names_lead_to_open(alias: str) -> None:
+    assert "Open a shell" in succeed(alias, "--help")
 
 
 # With a shared six-node cluster, which each test leaves healthy

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 import socket
+import subprocess
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -15,7 +17,7 @@ from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import free_port
 
-from .test_cli import run, succeed
+from .test_cli import create, run, succeed
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
 
@@ -68,6 +70,40 @@ def test_start_directly_after_kill_starts_the_node() -> None:
     assert "1 node started" in succeed("start")
 
 
+def test_second_create_suggests_the_same_options_without_secrets() -> None:
+    succeed("create", "--standalone", "--port", 0)
+    again = run("create", "--standalone", "--set", "save=9 1", "--set", "masterauth=x", "--password", PASSWORD)
+    expected = ["create", "--standalone", "--set", "save=9 1", "--set", "masterauth=SECRET", "--password", "PASSWORD"]
+    assert suggested(again, "create")[:-4] == expected
+
+
+def test_three_nodes_become_three_primaries() -> None:
+    succeed("create", "--nodes", 3, "--port", 0)
+    assert "cluster_size:3" in succeed("call", "cluster", "info")
+
+
+def test_cluster_is_found_from_a_subfolder_but_not_destroyed(monkeypatch: pytest.MonkeyPatch) -> None:
+    succeed("create", "--nodes", 1, "--port", 0)
+    Path("src/app").mkdir(parents=True)
+    with chdir("src/app"):
+        refused = run("destroy", "--yes")
+        succeed("status")
+        with monkeypatch.context() as another_user:
+            another_user.setattr("os.geteuid", lambda: -1)
+            assert "no cluster in this directory" in run("status").output
+        succeed(*suggested(refused, "destroy"))
+
+
+def test_check_reports_a_setting_that_a_failover_would_change() -> None:
+    primary, _ = create("--nodes", 2)
+    succeed("call", "--cluster", primary, "config", "set", "maxmemory", "1g", "replica-priority", 5, "masterauth", "x")
+    assert re.findall("differs from its primary .* in (.*)", succeed("check")) == [
+        "maxmemory: '0' instead of '1000000000'"
+    ]
+    succeed("config", "set", "maxmemory", "1g")
+    assert "settings_differ" not in succeed("check")
+
+
 def test_each_remedy_for_a_second_create_works() -> None:
     port = free_port()
     first = ("create", "--nodes", 1, "--port", port, "--dir", "my cluster")
@@ -77,7 +113,7 @@ def test_each_remedy_for_a_second_create_works() -> None:
     elsewhere = run(*first[:5])
     assert "my cluster. Use `--port 0`" in elsewhere.output
     succeed(*first[:3], "--port", 0)
-    succeed(*suggested(again, "create"), "--nodes", 1)
+    succeed(*suggested(again, "create"))
     for get_message in (lambda: again, lambda: run("status", "--dir", "my cluster")):
         succeed("stop", "--dir", "my cluster")
         succeed(*suggested(get_message(), "start"))
@@ -101,3 +137,13 @@ def test_a_remedy_for_a_remote_cluster_keeps_its_user_and_certificates(monkeypat
         monkeypatch.setenv("PYREDIS_CLUSTER_PASSWORD", "secret")
         succeed(*fix)
         cluster.wait_until_ok()
+
+
+@pytest.mark.parametrize("options", ["", "--cluster-enabled yes --appendonly yes"])
+def test_node_whose_port_is_in_use_leaves_no_files(options: str) -> None:
+    before = [*Path().iterdir()]
+    with socket.create_server(("127.0.0.1", port := free_port())):
+        command = f"pyredis-node --bind 127.0.0.1 --port {port} {options}".split()
+        result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert f"Failed listening on port {port}" in result.stdout
+    assert [*Path().iterdir()] == before

@@ -39,7 +39,7 @@ def test_dashboard_shows_and_restarts_a_standalone_server() -> None:
     succeed("create", "--standalone", "--port", 0)
     with serve_dashboard("--dir", DEFAULT_DIRECTORY.absolute(), has_timeouts=False) as api:
         assert api.call("command", line="MSET a 1 b 2", database=0)["text"] == "OK"
-        assert api.call("scan", cursor="0", pattern="*", database=0)["keys"] == ['"a"', '"b"']
+        assert [row["key"] for row in api.call("scan", cursor="0", pattern="*", database=0)["keys"]] == ['"a"', '"b"']
         assert api.call("cluster")["findings"] == api.call("check")["findings"] == []
         for name in ("slow-commands", "hot-keys", "big-keys", "indexes"):
             assert not api.call(name, database=0)["missing"]

@@ -70,10 +70,18 @@ def test_dashboard_finds_measures_and_shows_a_key(api: Api, cluster: LocalCluste
     key = create_key(cluster, kind)
     create_key(cluster, b"list" if kind == b"set" else b"set")
     found = api.call("key", key=key, database=0)
-    assert SHOWN.get(key, "element-7") in found["value"]
+    assert SHOWN.get(key, "element-7") in str(found["value"])
     (row,) = [row for row in api.call("big-keys")["rows"] if row["key"] == f'"{key}"']
     assert min(found["size_bytes"], row["size_bytes"]) > 0  # They differ if the node packs the value in between.
-    assert api.call("scan", cursor="0", pattern="*", type=found["type"], database=0)["keys"] == [f'"{key}"']
+    page = api.call("scan", cursor="0", pattern="*", type=found["type"], database=0)
+    assert page["keys"] == [{"key": f'"{key}"', "type": found["type"], "ttl_ms": -1}]
+
+
+def test_dashboard_shows_the_ttl_and_the_fields_of_a_hash(api: Api, cluster: LocalCluster) -> None:
+    run(cluster, "open", "-n", "2", lines="HSET user name Ada\nEXPIRE user 1000")
+    [row] = api.call("scan", cursor="0", pattern="*", database=2)["keys"]
+    assert 0 < row["ttl_ms"] <= 1_000_000
+    assert api.call("key", key="user", database=2)["value"] == [{"Field": '"name"', "Value": '"Ada"'}]
 
 
 @pytest.mark.parametrize(

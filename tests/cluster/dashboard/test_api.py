@@ -110,11 +110,11 @@ def test_key_browser_pages_through_all_shards(api: Api) -> None:
         cursor = page["cursor"]
         pages.append(page["keys"])
     assert len(pages) > 2
-    assert {key for page in pages for key in page} == {f'"key:{number}"' for number in range(300)}
+    assert {row["key"] for page in pages for row in page} == {f'"key:{number}"' for number in range(300)}
 
 
 def test_binary_keys_and_values_are_quoted(api: Api) -> None:
-    [key] = api.call("scan", cursor="0", pattern="*<b>", database=0)["keys"]
+    [key] = [row["key"] for row in api.call("scan", cursor="0", pattern="*<b>", database=0)["keys"]]
     assert key == r'"\xff\x00<b>"'
     assert api.call("key", key=key, database=0)["value"] == r'"\x1b[2J"'
 
@@ -165,6 +165,8 @@ def test_acl_user_has_only_its_own_rights(login_api: Api, cluster: LocalCluster)
     assert "NOPERM" in run(viewer, "GET key:1")
     assert "NOPERM" in run(viewer, "SET public:1 x")
     assert viewer.post("key", key="key:1", database=0)[0] == 409
+    [hidden] = viewer.call("scan", cursor="0", pattern="key:1", database=0)["keys"]
+    assert hidden == {"key": '"key:1"', "type": None, "ttl_ms": None}
     assert viewer.call("slow-commands")["rows"] == []
     assert {row["key"] for row in viewer.call("big-keys")["rows"]} <= {'"public:1"'}
     node_id = viewer.nodes()[cluster.nodes[0].port]["node_id"]
@@ -204,7 +206,8 @@ def test_key_browser_skips_an_unreachable_shard() -> None:
         victim.freeze()
         wait_until(lambda: api.nodes()[victim.port]["keys"] is None, "it is unreachable")
         page = api.call("scan", cursor="0", pattern="*", database=0)
-        assert page == {"cursor": "0", "keys": ['"a"', '"c"'], "missing": [f"127.0.0.1:{victim.port} is unreachable"]}
+        assert [row["key"] for row in page.pop("keys")] == ['"a"', '"c"']
+        assert page == {"cursor": "0", "missing": [f"127.0.0.1:{victim.port} is unreachable"]}
 
 
 @pytest.mark.long

@@ -29,6 +29,7 @@ NEVER_BACKED_UP = "cluster_has_persistence:1 uptime_in_seconds:9"
         ("cluster_fsync_ms:20", ""),
         ("cluster_fsync_ms:150", "slow_disk"),
         ("cluster_durability:sync aof_enabled:0 cluster_sync_state:witness", ""),
+        ("cluster_durability:sync aof_enabled:0 cluster_data_flags:damaged", "damaged_files"),
         (f"{NEVER_BACKED_UP} cluster_backup_max_age_seconds:5", "backup_overdue"),
         (f"{NEVER_BACKED_UP} cluster_backup_max_age_seconds:0", ""),
         (f"{NEVER_BACKED_UP} cluster_backup_max_age_seconds:5 cluster_has_persistence:0", ""),
