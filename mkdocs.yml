@@ -5,6 +5,7 @@ theme:
   font: false
 exclude_docs: |
   __pycache__/
+  directives.toml
 validation:
   anchors: warn
   omitted_files: warn

@@ -9,12 +9,11 @@ from itertools import groupby
 from pathlib import Path
 
 import pyredis_cluster
+from directives_page import directives_page
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
 from pyredis_cluster import modules, recipes, testing
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.config.kinds import Flags
-from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.execution.acl.categories import acl_categories
 from pyredis_cluster.node.main import create_server
 
@@ -36,18 +35,6 @@ def api_page() -> Iterator[str]:
 def cli_page() -> Iterator[str]:
     yield "::: mkdocs-click"
     yield "    :module: pyredis_cluster.cli.commands.main\n    :command: cli\n    :prog_name: pyredis-cluster"
-
-
-def directives_page() -> Iterator[str]:
-    yield "# Directives\n\nUnless a guide says otherwise, a directive means the same as in Redis or Valkey."
-    yield "CONFIG GET returns a *hidden* directive only by its exact name, not for a pattern.\n"
-    yield "| Directive | Default | Support |\n| --- | --- | --- |"
-    notes = {Flags.REJECTED: "rejected", Flags.IGNORED: "ignored, with a warning", Flags.IMMUTABLE: "at start-up only"}
-    for directive in sorted(DIRECTIVES, key=lambda each: each.name):
-        default = "" if directive.name == "dir" else directive.text(directive.default)
-        support = next((note for flag, note in notes.items() if flag in directive.flags), "also with CONFIG SET")
-        hidden = "; hidden" if Flags.HIDDEN in directive.flags else ""
-        yield f"| `{directive.name}` | {f'`{default}`' if default else ''} | {support}{hidden} |"
 
 
 def commands_page() -> Iterator[str]:

@@ -1,8 +1,9 @@
-"""Every redis.conf directive is either read by the code or marked as unsupported in the directive table."""
+"""Every redis.conf directive is documented, and is either read by the code or marked as unsupported."""
 
 from __future__ import annotations
 
 import ast
+import runpy
 from functools import cache
 from pathlib import Path
 
@@ -52,3 +53,9 @@ def test_directive_is_implemented_or_marked_unsupported(directive: Directive) ->
         assert directive.flags & UNSUPPORTED != UNSUPPORTED, "one mark is enough"
     elif directive.name not in APPLY_ENTRIES:  # `apply` reads these from the catalog.
         assert rooms or takes_effect_itself, f"nothing reads {directive.name}: mark it IGNORED or REJECTED"
+
+
+def test_reference_has_the_meaning_default_and_unit_of_every_directive() -> None:
+    page = "\n".join(runpy.run_path(str(NODE.parent / "scripts/directives_page.py"))["directives_page"]())
+    assert all(f"### {directive.name}\n" in page for directive in DIRECTIVES)
+    assert "Default: `2000` · Unit: milliseconds" in page.partition("### cluster-node-timeout")[2].partition("###")[0]

@@ -72,8 +72,10 @@ def _show_setting(name: str, nodes: Mapping[str, Mapping[str, str]], *, is_secre
 
 
 @config.command(
-    "set", short_help="Change settings on all nodes.", context_settings={"ignore_unknown_options": True}
-)  # A value may be negative.
+    "set",
+    short_help="Change settings on all nodes.",
+    context_settings={"ignore_unknown_options": True},  # A value may be negative.
+)
 @click.argument("words", nargs=-1, required=True, metavar="NAME VALUE [NAME VALUE]...")
 @allow_options(Risk.DATA, Risk.EVICTION, Risk.REVOCATION)
 @with_target
