@@ -36,6 +36,8 @@ class Runner(Enum):
     """tests/cluster/importer/test_docs.py runs it against Redis."""
     MODULE = auto()
     """tests/node/modules/test_tutorial.py loads a page's module, if any, into a node, and replays the sessions."""
+    RUNBOOK = auto()
+    """tests/e2e/test_runbooks.py runs it on a cluster that has the fault of its section."""
     NONE = auto()
     """It is not an example, or has a reason not to run."""
 
@@ -71,6 +73,8 @@ class Block:
                 return Runner.PYTEST
             case "sh" | "redis", "docs/guides/importing.md":
                 return Runner.IMPORT
+            case "console", page if page.startswith("docs/runbooks/"):
+                return Runner.RUNBOOK
             case "sh" | "console", page:
                 return Runner.SLOW_SHELL if page == "docs/guides/verify.md" else Runner.SHELL
             case "conf", _:

@@ -119,6 +119,7 @@ def check(operator: Operator, target: Target, with_data: bool) -> None:
     if with_data:
         operator.console.print(f"{counted(equal, 'replica')} with the same data as the primary")
     if not findings.ok:
+        operator.console.print("Runbooks, by the names in brackets: docs/guides/monitoring.md#findings", style="dim")
         sys.exit(1)
 
 

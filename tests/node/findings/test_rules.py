@@ -59,9 +59,9 @@ def test_voters_are_reported_if_one_failure_leaves_some_but_no_majority() -> Non
         assert len([*examine_voter_placement(layout)]) == is_exposed, layout
 
 
-def test_every_kind_is_documented_and_has_a_remedy() -> None:
+def test_every_kind_is_documented_with_a_link_and_has_a_remedy() -> None:
     page = (ROOT / "docs/guides/monitoring.md").read_text()
-    rows = re.findall(r"^\| `(\w+)` \| (\w+) \|.*\| (.*) \|$", page, re.MULTILINE)
+    rows = re.findall(r"^\| \[`(\w+)`\]\(\S+\) \| (\w+) \|.*\| (.*) \|$", page, re.MULTILINE)
     assert rows == [(str(kind), kind.severity, kind.summary) for kind in Kind]
     assert all(kind.remedy or kind.severity == "note" for kind in Kind)
 

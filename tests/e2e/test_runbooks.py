@@ -1,0 +1,142 @@
+"""The commands in each section of docs/runbooks/ repair a cluster that really has the section's fault.
+
+A block shows only some lines of each command's output, and `...` stands for any text.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from pyredis_cluster import ClusterClient
+from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.durability import wait_for_aof
+from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
+
+from tests.cluster.cli.conftest import in_empty_directory  # noqa: F401
+from tests.cluster.cli.test_cli import run, succeed
+from tests.support.docs import ROOT, Block, Runner, blocks_for
+
+from .test_docs_examples import Folder, split_commands
+
+KEYS = [f"key:{number}" for number in range(100)]
+DOCUMENTED_TIME = "2026-05-17T09:30:12Z"
+CHECK_ATTEMPTS = 60
+SYNC = "--durability sync"
+
+
+class Outage:
+    """A six-node cluster with KEYS in the working directory. Its methods take the documented ports."""
+
+    def __init__(self, options: str) -> None:
+        self._folder = Folder(Path.cwd())
+        self._flush_time = DOCUMENTED_TIME
+        self.run(f"create --port 7000 --set appendonly=yes --set appendfsync=always {options}")
+        for member in LaunchedCluster.load(DEFAULT_DIRECTORY).wait_until_ready(Access()):
+            with member.connection:
+                wait_for_aof(member.connection)
+        with ClusterClient("127.0.0.1", self._folder.port) as client:
+            client.mset(dict.fromkeys(KEYS, 1))
+            client.set("b", "the last write of 7000")
+        self.run("check --data")
+
+    def run(self, *lines: str) -> None:
+        for line in lines:
+            succeed(*self._folder.with_ports(line).split())
+
+    def locate(self, port: int) -> Path:
+        return DEFAULT_DIRECTORY / self._folder.with_ports(str(port))
+
+    def follow_block(self, block: Block) -> None:
+        with ExitStack() as second_terminal:
+            for line, expected in split_commands(block):
+                if line.endswith("# in a second terminal"):
+                    second_terminal.enter_context(self._folder.serve(self._folder.with_ports(line), expected.strip()))
+                else:
+                    self.follow(line, expected)
+
+    def follow(self, line: str, expected: str = "") -> None:
+        """Run a documented command. Repeat `check`, as an operator would while the nodes react."""
+        command, _, comment = self._folder.with_ports(line).replace(DOCUMENTED_TIME, self._flush_time).partition("  # ")
+        program, *args = command.split()
+        if program != "pyredis-cluster":
+            subprocess.run(["bash", "-c", command], check=True)
+            return
+        patterns = [re.escape(each).replace(r"\.\.\.", ".*") for each in self._folder.with_ports(expected).splitlines()]
+        for _ in range(CHECK_ATTEMPTS if args == ["check"] else 1):
+            result = run(*args, answer="y\n")
+            has_lines = all(re.search(each, result.output) for each in patterns)
+            if has_lines and result.exit_code == int(comment == "exits with 1"):
+                self._flush_time = min(re.findall(r"FLUSHALL at (\S+Z)", result.output), default=self._flush_time)
+                return
+            time.sleep(0.5)
+        pytest.fail(f"{command}\n{result.output}")
+
+
+def fail_a_save(outage: Outage) -> None:
+    (snapshot := outage.locate(7000) / "dump.rdb").unlink(missing_ok=True)
+    snapshot.mkdir()
+    outage.run("call --cluster 7000 bgsave")
+
+
+def damage(outage: Outage, *ports: int) -> None:
+    outage.run("call set b later", "check --data", "kill --signal STOP 7000 7003", "kill 7000 7003")
+    for port in ports:
+        for path in outage.locate(port).glob("appendonlydir/*.incr.aof"):
+            path.write_bytes(path.read_bytes().replace(b"the last write", b"THE LAST WRITE"))
+    outage.run("start 7000")
+
+
+def run_lines(*lines: str) -> Callable[[Outage], None]:
+    return lambda outage: outage.run(*lines)
+
+
+FAULTS: dict[str, tuple[str, Callable[[Outage], None]]] = {
+    "Start the shard's nodes": ("", run_lines("kill 7003", "kill 7000")),
+    "If the primary is gone for good": ("", run_lines("kill 7003", "kill 7000", "start 7003")),
+    "If the replica is gone for good": (
+        SYNC,
+        run_lines("kill --signal STOP 7000 7003", "kill 7000 7003", "start 7000"),
+    ),
+    "If the whole shard is gone for good": ("", run_lines("kill 7003", "kill 7000")),
+    "Bring the nodes back": ("", run_lines("kill 7004 7005", "kill 7000")),
+    "If the nodes are gone for good": ("", run_lines("kill 7004 7005", "kill 7000")),
+    "The disk is full": ("", fail_a_save),
+    "If another node has a good copy": (SYNC, lambda outage: damage(outage, 7000)),
+    "If no good copy is left": ("", lambda outage: damage(outage, 7000, 7003)),
+    "A primary is out of memory": ("", run_lines("call --cluster 7000 config set maxmemory 1")),
+    "A primary has too few replicas": (f"{SYNC} --set min-sync-replicas=1", run_lines("kill 7003")),
+    "Set a new password": ("", run_lines("call catalog set requirepass forgotten")),
+    "Replay the AOFs": ("", run_lines("call flushall")),
+    "Restore a backup": ("", run_lines("backup backups/today", "call flushall")),
+}
+"""The options of `create` and the fault for each heading."""
+
+
+def find_heading(block: Block) -> str:
+    lines = (ROOT / block.page).read_text().splitlines()[: block.line]
+    return next(line.lstrip("# ") for line in reversed(lines) if line.startswith("#"))
+
+
+def test_every_section_with_commands_has_a_fault() -> None:
+    assert {*map(find_heading, blocks_for(Runner.RUNBOOK))} == FAULTS.keys()
+
+
+@pytest.mark.requires("bash")
+@pytest.mark.usefixtures("in_empty_directory")
+@pytest.mark.parametrize("heading", FAULTS)
+def test_commands_repair_the_fault(heading: str) -> None:
+    options, cause_fault = FAULTS[heading]
+    cause_fault(outage := Outage(options))
+    for block in blocks_for(Runner.RUNBOOK):
+        if find_heading(block) == heading:
+            outage.follow_block(block)
+    if cause_fault is not fail_a_save:  # The disk still fails.
+        outage.follow("pyredis-cluster check")
+    outage.run("call set b again")
+    assert (int(succeed("call", "exists", *KEYS)) < len(KEYS)) == ("whole shard" in heading)
