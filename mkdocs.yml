@@ -28,38 +28,51 @@ markdown_extensions:
   - pymdownx.superfences
 nav:
   - index.md
-  - Guides:
-      - guides/topologies.md
+  - Tutorials:
       - guides/embedded.md
-      - guides/testing.md
-      - guides/migrating-tests.md
-      - guides/client.md
-      - guides/recipes.md
-      - guides/notifications.md
-      - guides/json.md
-      - guides/probabilistic.md
-      - guides/search.md
-      - guides/aggregation.md
       - guides/semantic-search.md
-      - guides/vector-sets.md
-      - guides/time-series.md
       - guides/modules.md
       - guides/cluster-wide-modules.md
-      - guides/gateway.md
-      - guides/sentinel.md
-      - guides/importing.md
-      - guides/operating.md
-      - guides/deployment.md
-      - guides/apply.md
-      - guides/monitoring.md
-      - guides/dashboard.md
+  - How-to guides:
+      - Build an application:
+          - guides/client.md
+          - guides/recipes.md
+          - guides/gateway.md
+          - guides/notifications.md
+      - Store and query data:
+          - guides/json.md
+          - guides/search.md
+          - guides/aggregation.md
+          - guides/vector-sets.md
+          - guides/time-series.md
+          - guides/probabilistic.md
+      - Test:
+          - guides/testing.md
+          - guides/migrating-tests.md
+          - guides/verify.md
+      - Run a cluster:
+          - guides/operating.md
+          - guides/deployment.md
+          - guides/apply.md
+          - guides/importing.md
+          - guides/monitoring.md
+          - guides/dashboard.md
+          - guides/sentinel.md
+  - Runbooks:
+      - guides/troubleshooting.md
+      - runbooks/shard-down.md
+      - runbooks/majority-lost.md
+      - runbooks/disk.md
+      - runbooks/writes-rejected.md
+      - runbooks/lost-password.md
+      - runbooks/deleted-data.md
+  - Explanations:
+      - guides/topologies.md
       - guides/consistency.md
       - guides/recovery.md
+      - guides/catalog.md
       - guides/memory.md
       - guides/security.md
-      - guides/catalog.md
-      - guides/verify.md
-      - guides/troubleshooting.md
   - Reference:
       - reference/api.md
       - reference/cli.md
