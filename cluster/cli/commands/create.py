@@ -171,7 +171,7 @@ def create(
     directives += _password_directives(access, dict(settings))
     directives += map(module_directive, modules)
     place = directory or DEFAULT_DIRECTORY
-    _check_settings(select_settings(settings, is_sentinel=False) if standalone or sentinel else settings)
+    _check_settings(select_settings([*settings], is_sentinel=False) if standalone or sentinel else settings)
     require_no_cluster(place, [*_repeat_options(ctx, given - {"directory", "port", "gateway_port"})])
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
