@@ -140,12 +140,12 @@ class Reactor:
         "_early_tasks",
         "_events_max",
         "_handlers",
+        "_must_yield",
         "_nursery",
         "_pending",
         "_poller",
         "_poller_fd",
         "_resume_queue",
-        "_woken",
         "_working",
         "before_send",
         "busy_ns",
@@ -168,8 +168,8 @@ class Reactor:
         self._nursery: trio.Nursery | None = None
         self._early_tasks: list[Task] = []
         """The tasks that were started before `run`."""
-        self._woken: set[object] = set()
-        """Has an entry for each task that is about to run. Until then, the reactor yields instead of lingering."""
+        self._must_yield = False
+        """Whether a task is about to run, so that the reactor yields instead of lingering."""
         self._events_max = EVENTS_PER_POLL
         self.clock = clock
         self.update_clock: Callable[[], object] = clock.update
@@ -276,7 +276,7 @@ class Reactor:
         The task never runs within a command or a busy script. It must suspend only in `wait`, as `sleep` and links do.
         """
         scope = trio.CancelScope()
-        self._woken.add(scope)
+        self._must_yield = True
         if self._nursery is None:
             self._early_tasks.append(partial(self._run_task, owner, task, scope))
         else:
@@ -284,7 +284,6 @@ class Reactor:
         return scope
 
     async def _run_task(self, owner: object, task: Task, scope: trio.CancelScope) -> None:
-        self._woken.remove(scope)
         try:
             with scope:
                 await self._catch_up()
@@ -300,20 +299,19 @@ class Reactor:
         was_working = self._working
         self._end_step()
         if event.is_set():
-            self._woken.add(event)
+            self._must_yield = True
         try:
             with nullcontext() if timeout_ms is None else trio.move_on_after(timeout_ms / 1000):
                 await event.wait()
             await self._catch_up()
         finally:
-            self._woken.discard(event)
             self._working = was_working
             self.clock.update_if_stale()
 
     def wake(self, event: trio.Event) -> None:
         """Set an event, and let its task run right after the current iteration."""
         if event.statistics().tasks_waiting:
-            self._woken.add(event)
+            self._must_yield = True
         event.set()
 
     async def sleep(self, duration_ms: float) -> None:
@@ -400,7 +398,7 @@ class Reactor:
 
     def _iterate(self) -> int:
         """Wait up to `linger_ms` for sockets and handle them. Return the nanoseconds of work, or 0 if idle."""
-        events = self._poller.poll(0 if self._woken else self.linger_ms / 1000, self._events_max)
+        events = self._poller.poll(0 if self._must_yield else self.linger_ms / 1000, self._events_max)
         if not events:
             return 0
         started_ns = HOST.monotonic_ns()
@@ -418,7 +416,7 @@ class Reactor:
     def _iterate_until(self, until_ns: int) -> bool:
         """Iterate until `until_ns` or a `wake` and return True, or return False after `linger_ms` without events."""
         while self._iterate():
-            if self._woken or HOST.monotonic_ns() > until_ns:
+            if self._must_yield or HOST.monotonic_ns() > until_ns:
                 return True
         return False
 
@@ -462,6 +460,7 @@ class Reactor:
                     yielded_ns = now_ns = HOST.monotonic_ns()
                     were_due = are_due
                 slice_ends_ns = now_ns + YIELD_INTERVAL_NS
-            for _ in range(2):  # In Trio's first pass, this task may come before the woken one.
-                if self._woken:
+            if self._must_yield:
+                self._must_yield = False
+                for _ in range(2):  # In Trio's first pass, this task may come before the woken one.
                     await trio.lowlevel.checkpoint()

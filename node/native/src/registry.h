@@ -74,7 +74,7 @@
 #define PARSER_SLOTS(X) X(authenticated) X(tail_bytes)
 #define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
 #define REACTOR_SLOTS(X) \
-    X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_woken) X(_working) X(before_send) X(busy_ns) \
+    X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_must_yield) X(_working) X(before_send) X(busy_ns) \
     X(clock) X(commit_barrier) X(cycles) X(flush_or_hold) X(linger_ms) X(update_clock)
 #define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(ids)
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(_starts) X(entries_added) X(first_id) X(last_id) X(length) X(max_deleted_id)

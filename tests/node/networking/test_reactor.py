@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 import trio
+import trio.testing
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.client.protocol.resp import encode_command
@@ -204,6 +205,22 @@ async def test_task_waiting_on_socket_is_not_starved_by_busy_connections() -> No
             nursery.cancel_scope.cancel()
     # Trio may run the reactor once more in the iteration in which it finds the socket ready.
     assert longest_work(trace, "o") <= 2 * (YIELD_INTERVAL_MAX_NS // WORK_NS + 4 * EVENTS_PER_POLL_MIN)
+
+
+async def test_a_wake_makes_the_reactor_yield_only_once() -> None:
+    """A task that waited without `Reactor.wait` once made every later iteration pass through Trio twice."""
+    trace: list[str] = []
+    event = trio.Event()
+    with busy_reactor(trace) as reactor:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(event.wait)
+            await trio.testing.wait_all_tasks_blocked()
+            reactor.wake(event)
+            nursery.start_soon(reactor.run)
+            while len(trace) < 200:
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+    assert not reactor._must_yield
 
 
 def test_reactor_does_not_linger_while_loading(make_node: Any, monkeypatch: pytest.MonkeyPatch) -> None:

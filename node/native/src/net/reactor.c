@@ -334,14 +334,14 @@ static int record_iteration(PyObject *self, long long took_ns) {
     return failed ? -1 : 0;
 }
 
-static bool has_woken_tasks(PyObject *self) {
-    return PySet_Size(FIELD(self, reactor, _woken)) > 0;
+static bool must_yield(PyObject *self) {
+    return FIELD(self, reactor, _must_yield) == Py_True;
 }
 
 PyObject *reactor__iterate_until(PyObject *self, PyObject *until_ns) {
     int epoll_fd = int_of(FIELD(self, reactor, _poller_fd));
     long long until = PyLong_AsLongLong(until_ns);
-    int linger_ms = has_woken_tasks(self) ? 0 : int_of(FIELD(self, reactor, linger_ms));
+    int linger_ms = must_yield(self) ? 0 : int_of(FIELD(self, reactor, linger_ms));
     bool is_idle = false, is_due = false;
     while (!is_idle && !is_due && !PyErr_Occurred()) {
         struct epoll_event at[EVENTS_MAX];
@@ -366,7 +366,7 @@ PyObject *reactor__iterate_until(PyObject *self, PyObject *until_ns) {
         if (record_iteration(self, ended_ns - started_ns) < 0) {
             return NULL;
         }
-        is_due = ended_ns > until || has_woken_tasks(self);
+        is_due = ended_ns > until || must_yield(self);
     }
     return PyErr_Occurred() ? NULL : PyBool_FromLong(!is_idle);
 }
