@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.topology import parse_info
+from pyredis_cluster.backup import restore
 from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
 from pyredis_cluster.resharding import reshard
 
@@ -82,6 +83,22 @@ def test_target_keeps_its_keys_if_the_limit_falls_during_a_reshard(monkeypatch: 
     monkeypatch.setattr(reshard, "FAILED_BATCHES_MAX", 1)
     assert "do not fit" in fail("reshard", "--to", port, "--slots", 8000, "--yes")
     assert len(succeed("call", "keys", "*").split()) == 800
+
+
+def test_node_keeps_its_keys_if_the_limit_falls_during_a_restore(monkeypatch: pytest.MonkeyPatch) -> None:
+    create("--nodes", 1, "--set", "maxmemory-policy=allkeys-lru")
+    succeed("call", "eval", "for i = 1, 800 do redis.call('setrange', KEYS[1]..i, 20000, 1) end", 1, "{a}")
+    succeed("backup", "saved")
+    succeed("call", "flushall")
+    write = restore._write
+
+    def write_under_a_lower_limit(snapshot: restore.Snapshot, layout: restore.Layout, *args: object) -> None:
+        layout.primaries[0].connection.call("CATALOG", "SET", "maxmemory", "10mb")
+        write(snapshot, layout, *args)
+
+    monkeypatch.setattr(restore, "_write", write_under_a_lower_limit)
+    assert "memory" in fail("restore", "saved")
+    assert "evicted_keys:0" in succeed("call", "info", "stats")
 
 
 def test_no_command_restores_a_revoked_login_without_the_flag() -> None:
