@@ -17,11 +17,17 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from ..errors import ClusterUnready, LaunchError, NodeRefused, NodeUnreachable, OperatorError
     from .cluster import LocalCluster
+    from .group import Injection
     from .node import LocalNode, Node
     from .sentinel import LocalSentinel
+    from .sweep.block import FaultBlock
+    from .sweep.function import SweepFailed, sweep_faults
+    from .sweep.plan import SweepOptions, SweepResult
 
 __all__ = [
     "ClusterUnready",
+    "FaultBlock",
+    "Injection",
     "LaunchError",
     "LocalCluster",
     "LocalNode",
@@ -30,14 +36,24 @@ __all__ = [
     "NodeRefused",
     "NodeUnreachable",
     "OperatorError",
+    "SweepFailed",
+    "SweepOptions",
+    "SweepResult",
+    "sweep_faults",
 ]
 
 # pytest imports this package on every run to load the plugin, so the exports are lazy.
 _MODULES = dict.fromkeys(__all__, "..errors") | {
+    "FaultBlock": ".sweep.block",
+    "Injection": ".group",
     "LocalCluster": ".cluster",
     "LocalNode": ".node",
     "LocalSentinel": ".sentinel",
     "Node": ".node",
+    "SweepFailed": ".sweep.function",
+    "SweepOptions": ".sweep.plan",
+    "SweepResult": ".sweep.plan",
+    "sweep_faults": ".sweep.function",
 }
 
 

@@ -31,7 +31,7 @@ class Gateway:
         self._log_path = directory / LOG_NAME
         listening = [("port", "0"), ("bind", address.host), ("gateway-port", str(address.port))]
         write_atomically(directory / CONFIG_NAME, format_config([*listening, ("save", "''"), *directives]), 0o600)
-        self._process = workspace.forks.spawn([str(directory / CONFIG_NAME)], self._log_path)
+        self.process = workspace.forks.spawn([str(directory / CONFIG_NAME)], self._log_path)
         try:
             wait_for(self._describe_unready, START_TIMEOUT_S)
         except BaseException:
@@ -40,7 +40,7 @@ class Gateway:
 
     def _describe_unready(self) -> str | None:
         log = processes.log_tail(self._log_path, _LOG_TAIL_LINES)
-        if not processes.is_alive(self._process):
+        if not processes.is_alive(self.process):
             raise LaunchError(f"the gateway exited during start-up. End of its log:\n{log}")
         return None if "Ready to accept connections" in log else f"the gateway on {self.address} is not ready"
 
@@ -54,4 +54,4 @@ class Gateway:
 
     def stop(self) -> None:
         """Kill the process."""
-        processes.kill([self._process])
+        processes.kill([self.process])

@@ -17,13 +17,15 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
+from functools import cached_property, partial
+from math import inf
 from pathlib import Path
 from types import ModuleType, TracebackType
 from typing import Any, Self
 from urllib.parse import quote, urlencode
 
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.client.protocol.resp import Argument
+from pyredis_cluster.client.protocol.resp import Argument, to_bytes
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.host.controlled_clock import ClockFile, ClockSetting
 
@@ -44,6 +46,8 @@ from ..local.launcher import (
 )
 from ..local.ports import PortClaims
 from ..resharding.slot_keys import each_database
+from .faults.injector import Injector, Rule
+from .faults.kinds import find_fault
 from .gateway import Gateway
 from .supervisor import Handle, Supervisor, get_supervisor, supervised
 from .workspace import get_workspace
@@ -77,6 +81,7 @@ _IRREVERSIBLE_COMMANDS = frozenset(
     )
 )
 """Commands whose effects survive emptying the data. After one of them, `reset` replaces the nodes."""
+_UNUSED_ADVICE = "Compare with `commands_seen`: the client may send another command, or send it to another node."
 _NOT_STARTED = OperatorError("not started: use a `with` block or call `start` first")
 
 
@@ -127,9 +132,9 @@ class NodeGroup:
         self._gateway: Gateway | None = None
         self._replicas = replicas or 0
         self._sentinels = sentinels
-        self._is_standalone = replicas is None or sentinels > 0
+        self.is_cluster = replicas is not None and not sentinels
         self.size = shards * (1 + self._replicas) + sentinels
-        self._claims = PortClaims(HOST, standalone=self._is_standalone)
+        self._claims = PortClaims(HOST, standalone=not self.is_cluster)
         self._first_port = port
         self._ports = range(0)
         self._started: LaunchedCluster | None = None
@@ -139,8 +144,6 @@ class NodeGroup:
         """A connection to each node, in the order of `local.nodes`."""
         self.is_tainted = False
         """Whether a test has changed something that emptying the nodes cannot undo."""
-        self.injected_failures: dict[tuple[int, str], int] = {}
-        """The count of each `fail_next`, by node index and lower-case command name."""
         self.url_database = 0
         """The database of the last URL that was requested since the start or the last reset."""
         self._clock: ClockFile | None = None
@@ -181,6 +184,18 @@ class NodeGroup:
                 with suppress(OperatorError):  # The node has the new time regardless, and its cron catches up.
                     self.connection(index).call("DEBUG", "CLOCK-MOVED")
 
+    def advance_clock(self, elapsed_us: int) -> None:
+        with self.lock:
+            value_us, is_stopped = self.clock.read()
+            self.set_clock(ClockSetting(value_us + elapsed_us, is_stopped))
+
+    @cached_property
+    def injector(self) -> Injector:
+        """Raises OperatorError before `start`. Its threads may need `lock`, so do not call it while holding that."""
+        if not self._ports:
+            raise _NOT_STARTED
+        return Injector(self)
+
     @property
     def access(self) -> Access:
         tls = None if self._certificates is None else client_tls_files(self._certificates)
@@ -218,9 +233,9 @@ class NodeGroup:
 
     def disconnect(self, index: int) -> None:
         """Close our and the gateway's connections to a node that has exited, and forget its injected failures."""
+        self.injector.remove_from_node(self.connections[index].address)
         with self.lock:
             self.connections[index].close()
-            self.injected_failures = {key: count for key, count in self.injected_failures.items() if key[0] != index}
             if self._gateway is not None:
                 self._gateway.catch_up()
 
@@ -246,7 +261,7 @@ class NodeGroup:
             HOST,
             [*self._settings, ("debug-clock-file", quote_argument(str(self._clock.path)))],
             NodeCommand(),
-            standalone=self._is_standalone,
+            standalone=not self.is_cluster,
             sentinels=self._sentinels,
             tls=self._tls,
             certificates=self._certificates,
@@ -255,12 +270,12 @@ class NodeGroup:
         local.fork_server = workspace.forks
         self.connections = [AdminConnection(address, self.access) for address in local.addresses]
         self.is_tainted = False
-        if not self._is_standalone:
+        if self.is_cluster:
             local.lay_out(plan_layout(local.addresses, self._replicas))
         local.start(local.nodes, self.access)
         if self._sentinels:
             wait_for_group(local.addresses, self.access)
-        elif not self._is_standalone:
+        elif self.is_cluster:
             local.wait_until_ready(self.access)
             wait_for(self._find_unlisted_replicas, READY_TIMEOUT_S)
         self.call_all("DEBUG", "RECORD", RECORDED_MAX)
@@ -281,6 +296,8 @@ class NodeGroup:
 
     def stop(self) -> None:
         """Kill the nodes and delete their files. Idempotent."""
+        with suppress(OperatorError):
+            self.injector.reset()
         with self.lock:
             if self._gateway is not None:
                 self._gateway.stop()
@@ -293,10 +310,8 @@ class NodeGroup:
 
     def reset(self) -> None:
         """Empty the nodes, or replace them if that is not enough."""
+        self.injector.reset()
         with self.lock:
-            if not self._ports:
-                raise _NOT_STARTED
-            self.injected_failures.clear()
             self.url_database = 0
             if self._started is not None and self._try_empty():
                 self.set_clock(ClockSetting())
@@ -320,6 +335,27 @@ class NodeGroup:
         """Return whether a node is alive and not frozen."""
         process = self.local.nodes[index].process
         return process is not None and processes.is_alive(process) and not processes.is_frozen(process)
+
+    def list_servers(self) -> list[Address]:
+        """Return the responsive nodes that hold data."""
+        return [self.connections[each].address for each in range(self.size - self._sentinels) if self.responsive(each)]
+
+    def list_sentinels(self) -> list[Address]:
+        """Return the responsive Sentinels."""
+        indexes = range(self.size - self._sentinels, self.size)
+        return [self.connections[each].address for each in indexes if self.responsive(each)]
+
+    def list_pids(self) -> list[int]:
+        """Return the IDs of the supervisor's, the nodes' and the gateway's processes."""
+        started = [node.process for node in self.local.nodes] + ([self._gateway.process] if self._gateway else [])
+        return [os.getpid(), *(each.pid for each in started if each)]
+
+    def resolve_command(self, name: str, index: int | None = None) -> str:
+        """Return a name such as "CLIENT LIST" as the nodes report it. Raise ValueError if there is no such command."""
+        resolved = "|".join(name.lower().split())
+        if self.call_all("COMMAND", "INFO", resolved, indexes=None if index is None else [index])[:1] == [[None]]:
+            raise ValueError(f"unknown command {name!r}")
+        return resolved
 
     def call_all(self, *args: Argument, indexes: Iterable[int] | None = None) -> list[Any]:
         """Run a command concurrently on the responsive nodes, or on those among `indexes`, and return the replies."""
@@ -348,11 +384,11 @@ class NodeGroup:
             return False
         try:
             for connection in self.connections:
-                connection.begin([("DEBUG", "EMPTY"), ("PING",) if self._is_standalone else ("CLUSTER", "INFO")])
+                connection.begin([("DEBUG", "EMPTY"), ("CLUSTER", "INFO") if self.is_cluster else ("PING",)])
             replies = [connection.finish() for connection in self.connections]
             if not all(_is_clean(*each) for each in replies):
                 return False
-            if not self._is_standalone:
+            if self.is_cluster:
                 wait_for(self._find_remaining_metadata, _FLUSH_TIMEOUT_S)
         except OperatorError:  # A node has died or is frozen.
             return False
@@ -371,6 +407,47 @@ def _is_clean(commands_run: object, state: object) -> bool:
     """Return whether an emptied node is healthy and has run no command with lasting effects."""
     is_healthy = isinstance(state, bytes) and (state == b"PONG" or b"cluster_state:ok" in state)
     return is_healthy and isinstance(commands_run, list) and _IRREVERSIBLE_COMMANDS.isdisjoint(commands_run)
+
+
+class Injection:
+    """A fault that `inject` has set up. Leaving its `with` block calls `release`."""
+
+    def __init__(self, nodes: Lifecycle, rule: Rule) -> None:
+        self._nodes = nodes
+        self._label = rule.label
+        self._id = nodes._use_injector("add", rule)
+
+    @property
+    def hits(self) -> list[str]:
+        """The commands that have got the fault so far, such as `["INCRBY hits 1"]`."""
+        return list(self._nodes._use_injector("list_hits", self._id))
+
+    def wait(self, timeout_s: float = 10) -> None:
+        """Wait until the fault has happened, or is holding a request or a reply.
+
+        Raises:
+            AssertionError: If that takes more than `timeout_s` seconds.
+        """
+        if not self._nodes._use_injector("wait", self._id, timeout_s):
+            raise AssertionError(f"{self._label} did not happen within {timeout_s:g} s. {_UNUSED_ADVICE}")
+
+    async def wait_async(self, timeout_s: float = 10) -> None:
+        """Like `wait`, under asyncio or Trio."""
+        await _in_thread(partial(self.wait, timeout_s))
+
+    def release(self) -> None:
+        """End the fault: deliver what it holds, and make the server work again. Calling this again does nothing.
+
+        Raises:
+            OperatorError: If the fault could not be injected, such as a failover without a majority.
+        """
+        self._nodes._use_injector("release", self._id)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
 
 
 class Lifecycle(Handle, ABC):
@@ -458,9 +535,7 @@ class Lifecycle(Handle, ABC):
 
     @supervised
     def _advance_clock(self, elapsed_us: int) -> None:
-        with self._group.lock:
-            value_us, is_stopped = self._group.clock.read()
-            self._group.set_clock(ClockSetting(value_us + elapsed_us, is_stopped))
+        self._group.advance_clock(elapsed_us)
 
     def set_time(self, when: datetime | float, tick: bool = False) -> None:
         """Set the data clock of all nodes, forwards or backwards, and stop it until `reset`. See `elapse`.
@@ -505,26 +580,70 @@ class Lifecycle(Handle, ABC):
                             expired += connection.call("DEBUG", "EXPIRE", *keys)
         return expired
 
-    @supervised
-    def assert_failures_used(self) -> None:
-        """Check that each `fail_next` has failed at least one call, and withdraw those that have not.
+    def inject(
+        self,
+        fault: str,
+        command: str | None = None,
+        *,
+        key: str | bytes | None = None,
+        client: str | bytes | None = None,
+        occurrence: int = 1,
+        count: int | None = 1,
+    ) -> Injection:
+        """Inject a fault when the application sends a certain command. The fixtures' own commands never count.
 
-        The fixtures call this after each test. Nodes that were killed, restarted or frozen are not checked.
+        A fault that lasts, such as `unreachable` or `hold-reply`, ends with `Injection.release` or `reset`. Under the
+        fixtures, the test fails if no command got the fault.
+
+        ```python
+        with node.inject("lose-reply", "INCRBY", key="hits:*"):
+            client.incr("hits:ada")
+        ```
+
+        Args:
+            fault: One of the [faults](../../guides/fault-sweep.md#the-faults).
+            command: The name that the client sends, as shown in `commands_seen`. By default, any command matches
+                except those of a handshake.
+            key: A glob pattern that one of the command's keys must match. EXEC has the keys of its transaction.
+            client: A glob pattern for the connection's name, such as redis-py's `client_name`.
+            occurrence: Which of the matching commands is the first to get the fault, counting from 1.
+            count: How many matching commands get it, or None for no limit.
 
         Raises:
-            AssertionError: If one was not used. The message names its command and node.
+            ValueError: If the fault or the command is unknown, or a number is less than 1.
         """
-        group, unused = self._group, []
-        injected, group.injected_failures = group.injected_failures, {}
-        for (index, command), count in injected.items():
-            connection = group.connection(index)
-            with group.lock, suppress(OperatorError):  # The test may have made the node reject these commands.
-                if group.responsive(index) and [command.encode(), count] in connection.call("DEBUG", "FAILING"):
-                    connection.call("DEBUG", "FAIL-NEXT", command, "withdrawn", 0)
-                    unused.append(f"fail_next({command.upper()!r}) on port {connection.address.port} was never used.")
-        if unused:
-            advice = "Compare with `commands_seen`: the client may send another command, or send it to another node."
-            raise AssertionError(" ".join([*unused, advice]))
+        if occurrence < 1 or (count is not None and count < 1):
+            raise ValueError(f"`occurrence` and `count` must be at least 1, not {occurrence} and {count}")
+        rule = Rule(
+            find_fault(fault).name,
+            label=f"inject({fault!r}, {command!r})" if command else f"inject({fault!r})",
+            command=command and self._resolve_command(command),
+            key=None if key is None else to_bytes(key),
+            client=None if client is None else to_bytes(client),
+            occurrence=occurrence,
+            count=count or inf,
+        )
+        return Injection(self, rule)
+
+    @supervised
+    def _resolve_command(self, name: str) -> str:
+        return self._group.resolve_command(name)
+
+    @supervised
+    def _use_injector(self, method: str, *args: object) -> Any:
+        return getattr(self._group.injector, method)(*args)
+
+    @supervised
+    def assert_failures_used(self) -> None:
+        """Check that each `inject` and `fail_next` has affected a command, and withdraw those that have not.
+
+        The fixtures call this after each test. A node forgets its `fail_next` when it is killed or restarted.
+
+        Raises:
+            AssertionError: If one was not used. The message names it.
+        """
+        if unused := self._group.injector.remove_unused():
+            raise AssertionError(" ".join([*(f"{label} was never used." for label in unused), _UNUSED_ADVICE]))
 
     def __enter__(self) -> Self:
         return self.start()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from datetime import timedelta
+from math import inf
 from typing import Any
 
 from pyredis_cluster.client.protocol.resp import Argument
@@ -11,6 +13,7 @@ from pyredis_cluster.client.protocol.resp import Argument
 from ..errors import NodeUnreachable, OperatorError
 from ..local import processes
 from ..local.launcher import LaunchedNode
+from .faults.injector import Rule
 from .group import HOST, RECORDED_MAX, Lifecycle, Modules, NodeGroup, Settings, Users
 from .supervisor import Handle, supervised
 
@@ -102,7 +105,7 @@ class Node(Handle):
 
     @supervised
     def call(self, *args: Argument) -> Any:
-        """Run a command on this node, without following redirects.
+        """Run a command on this node, without following redirects. `inject`, `fail_next` and `slow` ignore it.
 
         Args:
             *args: The command and its arguments, such as `"CONFIG", "GET", "maxmemory"`.
@@ -147,6 +150,7 @@ class Node(Handle):
     def thaw(self) -> None:
         """Resume a frozen node."""
         self._set_frozen(False)
+        self._group.injector.update_links()
 
     def _set_frozen(self, frozen: bool) -> None:
         if not processes.set_frozen(self._process, frozen=frozen):
@@ -164,17 +168,34 @@ class Node(Handle):
             error: The error message. It may start with a code such as OOM, LOADING or READONLY. The default code is
                 ERR.
             count: The number of calls that fail. 0 withdraws an earlier `fail_next`.
-        """
-        self.call("DEBUG", "FAIL-NEXT", command, error, count)
-        self._group.injected_failures[self._index, command.lower()] = count
 
+        Raises:
+            ValueError: If the node has no such command.
+        """
+        code, _, message = error.partition(" ")
+        label = f"fail_next({command.upper()!r}) on port {self.port}"
+        reply = (message, code) if code.isupper() and message else (error, "ERR")
+        self._replace_rule(
+            Rule(label=label, command=self._group.resolve_command(command, self._index), count=count, error=reply)
+        )
+
+    def _replace_rule(self, rule: Rule) -> None:
+        if rule.count < 0 or rule.hold_s < 0:
+            raise ValueError("a count or a delay cannot be negative")
+        injector, address = self._group.injector, self._group.connections[self._index].address
+        injector.remove_from_node(address, rule.command)
+        if rule.count and rule.hold_s:
+            injector.add(replace(rule, node=address))
+
+    @supervised
     def slow(self, ms: int | timedelta) -> None:
         """Delay every data command, independently for each client. Connecting and server commands are not delayed.
 
         Args:
             ms: The delay in milliseconds, or as a timedelta. 0 removes it.
         """
-        self.call("DEBUG", "DELAY", round(ms / timedelta(milliseconds=1)) if isinstance(ms, timedelta) else ms)
+        delay_s = ms.total_seconds() if isinstance(ms, timedelta) else ms / 1000
+        self._replace_rule(Rule("hold-request", count=inf, hold_s=delay_s))
 
     def fill_memory(self, *, full: bool = True) -> None:
         """Reject commands that may use memory with OOM, as if `maxmemory` had been reached.
@@ -197,6 +218,7 @@ class Node(Handle):
         self._group.disconnect(self._index)
         local.start([self._node], self._group.access)
         self.call("DEBUG", "RECORD", RECORDED_MAX)
+        self._group.injector.update_links()
 
 
 def partition(nodes: Sequence[Node], sides: Iterable[Iterable[Node]]) -> None:

@@ -6,12 +6,14 @@ uses a fixture.
 
 from __future__ import annotations
 
+import inspect
 import os
 import re
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import ExitStack, suppress
+from copy import copy
 from io import FileIO
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from .group import Lifecycle
     from .node import LocalNode
     from .sentinel import LocalSentinel
+    from .sweep.block import FaultBlock
+    from .sweep.pytest_item import ItemSweep
 
     async_fixture = pytest.fixture
 else:
@@ -42,6 +46,9 @@ _started: pytest.StashKey[dict[str, list[Lifecycle]]] = pytest.StashKey()
 """In the stash of a test or the session: the clusters and servers of that scope, by the name of their fixture."""
 _error_record: pytest.StashKey[Path] = pytest.StashKey()
 """In the stash of the configuration: the file in which all nodes of this test process record their internal errors."""
+_sweep: pytest.StashKey[ItemSweep] = pytest.StashKey()
+_timeout_settings: pytest.StashKey[object] = pytest.StashKey()
+"""In the stash of a test: the settings of pytest-timeout's timer, if that covers the fixtures too."""
 _ERRORS_SHOWN = 3
 _STARTING_FIXTURES = {
     *("redis_cluster_session", "redis_node_session", "redis_sentinel_session"),
@@ -63,9 +70,20 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addini("redis_modules", f"modules for {each}, one file or import path per line", type="linelist")
     parser.addini("redis_decode_responses", "whether the Redis client fixtures return str", type="bool", default=False)
     parser.addini("redis_follow_time", f"whether {each} follow freezegun and time-machine", type="bool", default=False)
+    parser.addini("redis_client_timeout", "seconds that the Redis client fixtures wait for a reply")
+    group = parser.getgroup("redis_faults", "the redis_faults fixture")
+    group.addoption(
+        "--redis-fault",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="try only this fault, group of faults, or single run such as unreachable:2 (repeatable)",
+    )
+    group.addoption("--redis-fault-runs", type=int, metavar="N", help="try at most N faults per test")
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "redis_faults(*faults, **options): configure the sweep. See SweepOptions.")
     config.addinivalue_line(
         "markers", "allow_internal_errors(pattern=''): pyredis nodes may have internal errors whose traceback matches"
     )
@@ -83,6 +101,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     if requested & _STARTING_FIXTURES or f"{__package__}.supervisor" in sys.modules:
         with suppress(Exception):  # As on Windows. Only the tests that use a fixture should fail, not the whole run.
             from . import cluster, mocked_time, sentinel, supervisor  # noqa: F401
+            from .sweep import pytest_item  # noqa: F401
 
             supervisor.environment = dict(os.environ)
 
@@ -189,46 +208,142 @@ def _provide_factory(request: pytest.FixtureRequest) -> Iterator[Callable[..., L
 # Clients
 
 
-def _read_client_options(config: pytest.Config) -> dict[str, Any]:
-    return {"decode_responses": config.getini("redis_decode_responses")}
+def _read_client_options(request: pytest.FixtureRequest) -> dict[str, Any]:
+    options = {"decode_responses": request.config.getini("redis_decode_responses")}
+    if timeout_s := request.config.getini("redis_client_timeout"):
+        options["socket_timeout"] = float(timeout_s)
+    return options
+
+
+def _read_standalone_options(request: pytest.FixtureRequest, client_class: type) -> dict[str, Any]:
+    """Add the resends of `Redis(host=...)`, which `from_url` lacks. A sweep does not wait between them."""
+    from redis.backoff import NoBackoff
+
+    retry = copy(inspect.signature(client_class).parameters["retry"].default)
+    if retry is not None and _sweep in request.node.stash:
+        retry._backoff = NoBackoff()
+    return {**_read_client_options(request), "retry": retry}
 
 
 @pytest.fixture
-def redis_client(redis_node: LocalNode, pytestconfig: pytest.Config) -> Iterator[redis.Redis]:
+def redis_client(redis_node: LocalNode, request: pytest.FixtureRequest) -> Iterator[redis.Redis]:
     """Provide a `redis.Redis` for `redis_node`."""
     import redis
 
-    with redis.Redis.from_url(redis_node.url, **_read_client_options(pytestconfig)) as client:
+    with redis.Redis.from_url(redis_node.url, **_read_standalone_options(request, redis.Redis)) as client:
         yield client
 
 
 @pytest.fixture
-def redis_cluster_client(redis_cluster: LocalCluster, pytestconfig: pytest.Config) -> Iterator[redis.RedisCluster]:
+def redis_cluster_client(redis_cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[redis.RedisCluster]:
     """Provide a `redis.RedisCluster` for `redis_cluster`."""
     import redis
 
-    with redis.RedisCluster.from_url(redis_cluster.url, **_read_client_options(pytestconfig)) as client:
+    with redis.RedisCluster.from_url(redis_cluster.url, **_read_client_options(request)) as client:
         yield client
 
 
 @async_fixture
-async def async_redis_client(redis_node: LocalNode, pytestconfig: pytest.Config) -> AsyncIterator[redis.asyncio.Redis]:
+async def async_redis_client(
+    redis_node: LocalNode, request: pytest.FixtureRequest
+) -> AsyncIterator[redis.asyncio.Redis]:
     """Provide a `redis.asyncio.Redis` for `redis_node`, under pytest-asyncio or AnyIO."""
     import redis.asyncio
 
-    async with redis.asyncio.Redis.from_url(redis_node.url, **_read_client_options(pytestconfig)) as client:
+    async with redis.asyncio.Redis.from_url(
+        redis_node.url, **_read_standalone_options(request, redis.asyncio.Redis)
+    ) as client:
         yield client
 
 
 @async_fixture
 async def async_redis_cluster_client(
-    redis_cluster: LocalCluster, pytestconfig: pytest.Config
+    redis_cluster: LocalCluster, request: pytest.FixtureRequest
 ) -> AsyncIterator[redis.asyncio.RedisCluster]:
     """Provide a `redis.asyncio.RedisCluster` for `redis_cluster`, under pytest-asyncio or AnyIO."""
     import redis.asyncio
 
-    async with redis.asyncio.RedisCluster.from_url(redis_cluster.url, **_read_client_options(pytestconfig)) as client:
+    async with redis.asyncio.RedisCluster.from_url(redis_cluster.url, **_read_client_options(request)) as client:
         yield client
+
+
+# The fault sweep
+
+
+@pytest.fixture
+def redis_faults(request: pytest.FixtureRequest) -> FaultBlock:
+    """Run the test again for each fault at each command that it sends inside `with redis_faults:`.
+
+    The marker `redis_faults` and the options `--redis-fault` and `--redis-fault-runs` choose the faults.
+    """
+    from .sweep.pytest_item import read_options
+
+    if _sweep not in request.node.stash:
+        read_options(request.node)
+        reason = "name it as a parameter, and do not combine it with a plugin that reruns or forks this test"
+        pytest.fail(f"redis_faults cannot repeat this test: {reason}", pytrace=False)
+    block: FaultBlock = request.node.stash[_sweep].sweep.block
+    return block
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+    if not isinstance(item, pytest.Function) or "redis_faults" not in item.fixturenames:
+        return None
+    from .sweep.pytest_item import ItemSweep
+
+    def before_rerun() -> None:
+        item.stash[_started] = {}
+        if _timeout_settings in item.stash:
+            item.ihook.pytest_timeout_cancel_timer(item=item)
+            item.ihook.pytest_timeout_set_timer(item=item, settings=item.stash[_timeout_settings])
+
+    try:
+        item.stash[_sweep] = ItemSweep(item, lambda: _find_used(item), before_rerun)
+    except (TypeError, ValueError):  # The fixture raises it again, as an error of this test alone.
+        return None
+    if item.config.getoption("setuponly", False):
+        return None
+    item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+    for report in item.stash[_sweep].run(nextitem):
+        item.ihook.pytest_runtest_logreport(report=report)
+    item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+    return True
+
+
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
+def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> None:
+    if not settings.func_only:
+        item.stash[_timeout_settings] = settings
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+    if _sweep not in item.stash:
+        yield
+        return
+    from .sweep.watchdog import Hang
+
+    try:
+        with item.stash[_sweep].sweep.watching():
+            outcome = yield
+    except Hang as hang:  # The test may have caught it.
+        outcome.force_exception(hang)
+
+
+pytest_runtest_setup = pytest_runtest_teardown = pytest_runtest_call
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    lines = [
+        f"{report.nodeid}: {summary}"
+        for report in terminalreporter.stats.get("passed", ())
+        for name, summary in getattr(report, "user_properties", ())
+        if name == "redis_faults"
+    ]
+    if lines:
+        terminalreporter.section("redis_faults")
+        terminalreporter.write_line("\n".join(lines))
 
 
 # Reports
@@ -281,13 +396,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             try:
                 each.assert_failures_used()
             except AssertionError as unused:
-                _fail(report, "unused fail_next", str(unused))
+                _fail(report, "unused faults", str(unused))
             except OperatorError as error:
                 _fail(report, "lost nodes", str(error))
     if errors := _take_internal_errors(item):
         advice = f"Internal errors in nodes: {len(errors)}. If they are intended, mark the test allow_internal_errors."
         _fail(report, "internal errors", "\n".join([*errors[:_ERRORS_SHOWN], advice]))
-    if report.failed:
+    if report.failed and (_sweep not in item.stash or item.stash[_sweep].wants_details):
         for each in used:
             with suppress(OperatorError):  # An exception here would end the whole run.
                 report.sections.append((repr(each), each.describe()))

@@ -43,7 +43,7 @@ class Admission(IntEnum):
     FENCE = auto()  # CLUSTERDOWN
     CATALOG = auto()  # CLUSTERDOWN
     BUSY_SCRIPT = auto()  # BUSY
-    PAUSE = auto()  # Postpones the command, for a pause or an injected delay.
+    PAUSE = auto()  # Postpones the command.
 
 
 WRITE_ERRORS = {

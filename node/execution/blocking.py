@@ -60,16 +60,11 @@ class Blocking:
         """The clients to resume, in order, once all ready keys have been served."""
         self.clients: dict[Client, None] = {}
         self.pauses = Pauses()
-        self.may_postpone = False
-        """Whether `postpone` must be called before each command."""
         self._postponed: dict[Client, None] = {}
         self._postponed_keys: dict[tuple[int, bytes], None] = {}
         """The keys, with their database numbers, whose blocked commands were due to run again during a pause."""
         self.pauses_reads = False
         """Whether a pause of writes applies to all commands that read data too."""
-        self._delay_ms = 0
-        self._delayed: set[Client] = set()
-        """The clients whose next command has already waited for the injected delay."""
         self._conditions: dict[Client, Condition] = {}
         self._wake_at_ms: int | None = None
         self._timer_moved = trio.Event()
@@ -205,7 +200,6 @@ class Blocking:
 
     def release(self, client: Client) -> None:
         """Remove a client's blocked state without sending a reply. O(keys)."""
-        self._delayed.discard(client)
         blocked = client.blocked
         if blocked is None:
             return
@@ -351,11 +345,6 @@ class Blocking:
                 self._rerun(client, blocked)
                 self.serve_ready()
                 continue
-            if blocked.kind == "pause":  # an injected delay; pauses have no per-client deadline
-                self.release(client)
-                self._delayed.add(client)
-                client.resume([blocked.args])
-                continue
             self._set_timer(client, blocked, None)
             self._dispatcher.count_unblocked(client, blocked)
             self.complete(client, blocked.on_timeout(client))
@@ -373,14 +362,8 @@ class Blocking:
         self.pauses.drop(purpose)
         self._pauses_changed()
 
-    def delay(self, delay_ms: int) -> None:
-        """Delay each data command by `delay_ms`, or stop doing so if it is 0."""
-        self._delay_ms = delay_ms
-        self._pauses_changed()
-
     def _pauses_changed(self) -> None:
-        self.may_postpone = self.pauses.active or self._delay_ms > 0
-        if self.may_postpone:  # The check suspends all permits, so that every command reaches `postpone`.
+        if self.pauses.active:  # The check suspends all permits, so that every command reaches `postpone`.
             self._context.admission.add(Admission.PAUSE, CHECK_ANY, lambda client, command, args: None)
         else:
             self._context.admission.remove(Admission.PAUSE)
@@ -406,22 +389,14 @@ class Blocking:
         return pauses.active and (not pauses.writes_only or self._may_write(client, command))
 
     def postpone(self, client: Client, command: Command, args: list[bytes]) -> bool:
-        """Block the client if a pause or an injected delay applies to the command. Return whether it was blocked."""
+        """Block the client if a pause applies to the command. Return whether it was blocked."""
         if client.flags & (CLIENT_TRUSTED | CLIENT_REPLICA):
             return False
-        if client in self._delayed:
-            self._delayed.discard(client)
-        elif self._delay_ms and command.is_data_command:
-            self._block_for_pause(client, command, args, self._clock.monotonic_ms + self._delay_ms)
-            return True
         if not self.is_paused(client, command.with_effective_flags(client, args)) or command.name in _NEVER_PAUSED:
             return False
-        self._block_for_pause(client, command, args, None)
+        self._enter(client, BlockedState("pause", command, args, client.db, [], None, lambda _: NO_REPLY))
         self._postponed[client] = None
         return True
-
-    def _block_for_pause(self, client: Client, command: Command, args: list[bytes], until_ms: int | None) -> None:
-        self._enter(client, BlockedState("pause", command, args, client.db, [], until_ms, lambda _: NO_REPLY))
 
     @staticmethod
     def _may_write(client: Client, command: Command) -> bool:

@@ -81,7 +81,7 @@ DIRECT_READ_FLAGS = CLIENT_MULTI | CLIENT_READONLY | CLIENT_TRACKING
 
 
 class CommandRunner(Protocol):
-    """Runs a client's commands. This is the dispatcher or the gateway."""
+    """Runs a client's commands. This is the dispatcher, the gateway or a test's interceptor."""
 
     def run(self, client: Client, commands: list[list[bytes]]) -> int:
         """Run commands until the client blocks or closes, and return how many ran."""
@@ -287,8 +287,9 @@ class Connection:
         done = 0
         while done < count and now_ns < ends_ns and self.unsent_bytes < output_max_bytes:
             size = self.batch_commands
-            done += run(client, commands if not done and count <= size else commands[done : done + size])
-            if client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
+            ran = run(client, commands if not done and count <= size else commands[done : done + size])
+            done += ran
+            if not ran or client.flags & (CLIENT_BLOCKED | CLIENT_CLOSING):
                 break
             began_ns, now_ns = now_ns, HOST.monotonic_ns()
             if now_ns - began_ns > BATCH_NS:

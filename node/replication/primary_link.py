@@ -158,6 +158,7 @@ class PrimaryLink(Owner):
         """
         self._unapplied = bytearray()
         """Received bytes beyond the journal's offset: an incomplete command or an open transaction."""
+        self._is_held = False
         self._postponed = bytearray()
         """The part of the stream that arrived during CLIENT PAUSE."""
         self._resume_ms = 0
@@ -421,8 +422,16 @@ class PrimaryLink(Owner):
 
     # Stream
 
+    def hold_stream(self, *, is_held: bool) -> None:
+        """Stop or resume applying the stream (DEBUG PAUSE-REPLICATION)."""
+        self._is_held = is_held
+        self._replication.reactor.continue_later(self)
+
+    def on_time_slice(self) -> None:
+        self._resume_input()
+
     def _is_paused(self) -> bool:
-        return self._blocking.pauses.has(PausePurpose.CLIENT)
+        return self._is_held or self._blocking.pauses.has(PausePurpose.CLIENT)
 
     def _on_stream_data(self, data: bytes) -> None:
         """Apply stream data, or buffer it during CLIENT PAUSE."""

@@ -32,7 +32,6 @@ from ..execution.command import Command, CommandTable
 from ..execution.connection import Connection, ConnectionHooks, TlsConnection
 from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
-from ..execution.dispatch.faults import Faults
 from ..execution.memory.client_eviction import ClientEviction
 from ..execution.memory.reclaiming import seconds_to_tick
 from ..execution.observability.latency import LatencyMonitor
@@ -62,6 +61,7 @@ from ..storage.journal.journal import Journal
 from ..storage.keyspace.expiry_rule import ExpiryRule
 from ..storage.keyspace.keyspace import Keyspace, KeyspaceHooks
 from ..storage.lazy_free import LazyFree
+from .interception import Interceptor
 from .process.garbage import GarbageCollector
 from .process.oom_score import PRIMARY, OomScore
 from .process.title import ProcessTitle
@@ -91,6 +91,7 @@ class Server(KeyspaceHooks, ABC):
     exit_status = 0
     supervisor = "no"
     gateway: Gateway | Relay | None = None
+    _interceptor: Interceptor | None = None
 
     def __init__(self, config: Config, table: CommandTable) -> None:
         self.config = config
@@ -147,7 +148,6 @@ class Server(KeyspaceHooks, ABC):
         # Command execution
         self.dispatcher = dispatcher = Dispatcher(context, reactor, users, self.output_limits, self)
         self.blocking = dispatcher.blocking
-        self.faults = Faults(context, self.blocking)
         self.latency = LatencyMonitor(config, clock)
         self.sampler = Sampler(context, dispatcher, reactor, stats, self.allocated)
         self.observation = Observation(context, dispatcher, self.latency, self.calls_secret_script)
@@ -237,6 +237,8 @@ class Server(KeyspaceHooks, ABC):
             )
         if gateway is not None:
             gateway.attach(connection)
+        if self._interceptor is not None:
+            self._interceptor.attach(connection)
         if isinstance(sock, TlsSocket) and sock.has_unread:
             connection.on_readable()
 
@@ -255,6 +257,8 @@ class Server(KeyspaceHooks, ABC):
         self.pubsub.forget(client)
         self.tracking.disable(client)
         self.observation.remove_client(client)
+        if self._interceptor is not None:
+            self._interceptor.forget(client)
         if self.gateway is not None:
             self.gateway.forget(client)
 
@@ -298,6 +302,15 @@ class Server(KeyspaceHooks, ABC):
         datagrams still pass in that direction, but TCP does not.
         """
         self.connector.cut_off(ports)
+
+    def intercept(self, port: int, controller: Client) -> None:
+        """Let the controller on a local port decide on the requests of all other clients, until it disconnects."""
+        if self._interceptor is not None:
+            self._interceptor.close()
+        self._interceptor = Interceptor(self.connector, self.observation, port)
+        for client in self.clients.values():
+            if client.connection is not None and client is not controller:
+                self._interceptor.attach(client.connection)
 
     def reset_stats(self) -> None:
         """Reset the components' counters (CONFIG RESETSTAT)."""

@@ -17,12 +17,14 @@ from pyredis_cluster.gossip.model.messages import Kind
 from ...config.kinds import parse_memory
 from ...config.rewrite import rewrite
 from ...execution.acl.protected import NOT_ALLOWED, is_allowed
-from ...execution.client import Client
+from ...execution.admission import Admission
+from ...execution.client import CLIENT_TRUSTED, Client
+from ...execution.command import CHECK_DENYOOM, Command
 from ...host.system import HOST
 from ...protocol.arguments.glob import matches
 from ...protocol.arguments.numbers import parse_integer, parse_non_negative
 from ...protocol.arguments.options import Options, flag
-from ...protocol.errors import CommandError, LoadingError, NoSuchKeyError, SyntaxError_, as_text, subcommand_error
+from ...protocol.errors import OOM, CommandError, LoadingError, NoSuchKeyError, SyntaxError_, subcommand_error
 from ...protocol.reply import OK, array, bulk, help_lines, integer, simple
 from ...server.base import Server
 from ...server.data_node import DataNode
@@ -58,11 +60,9 @@ _PACKET_TYPES = {
     8: frozenset({Kind.MF_START}),
 }
 """Maps Redis's cluster packet types (CLUSTERMSG_TYPE_*) to the equivalent messages on our bus."""
-_NEEDS_DATASET = {b"change-repl-id", b"empty", b"expire", b"loadaof", b"populate", b"reload", b"replicate"}
+_NEEDS_DATASET = {b"change-repl-id", b"empty", b"evict", b"expire", b"loadaof", b"populate", b"reload", b"replicate"}
 """The subcommands that would save or change a partly loaded dataset, or its history."""
 _PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
-
-DEFAULT_ERROR_CODE = "ERR"
 
 
 def subcommand(
@@ -412,36 +412,41 @@ def _protocol(server: Server, client: Client, args: list[bytes]) -> bytes:
 # Fault injection and command capture
 
 
-@subcommand(Server, "FAIL-NEXT command error [count]", 4, 5)
-def _fail_next(server: Server, client: Client, args: list[bytes]) -> bytes:
-    """Fail the next <count> calls of a command or `command|subcommand` with <error>, without running them."""
-    command = server.table.resolve(args[2].split(b"|"))
-    code, _, message = as_text(args[3]).partition(" ")
-    if not (code.isupper() and message):
-        code, message = DEFAULT_ERROR_CODE, as_text(args[3])
-    count = parse_non_negative(args[4]) if len(args) > 4 else 1
-    server.faults.fail_next(command, CommandError(message, code), count)
+@subcommand(Server, "INTERCEPT port", 3)
+def _intercept(server: Server, client: Client, args: list[bytes]) -> bytes:
+    """Connect to a test's controller on this local port, which then decides what happens to each request."""
+    server.intercept(parse_non_negative(args[2]), client)
     return OK
 
 
-@subcommand(Server, "FAILING", 2)
-def _failing(server: Server, client: Client, args: list[bytes]) -> bytes:
-    """Return each command that FAIL-NEXT has yet to fail, and the number of calls left."""
-    unused = server.faults.unused_failures()
-    return array([array([bulk(name.encode()), integer(count)]) for name, count in unused.items()])
+def _reject_for_memory(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+    is_exempt = client.flags & CLIENT_TRUSTED or (client.script is not None and client.script.allows_oom)
+    return None if is_exempt else OOM
 
 
 @subcommand(Server, "FULL-MEMORY <0|1>", 3)
 def _full_memory(server: Server, client: Client, args: list[bytes]) -> bytes:
     """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""
-    server.faults.fill_memory(full=_parse_flag(args[2]))
+    server.context.admission.toggle(Admission.INJECTED_OOM, CHECK_DENYOOM, _reject_for_memory, on=_parse_flag(args[2]))
     return OK
 
 
-@subcommand(Server, "DELAY milliseconds", 3)
-def _delay(server: Server, client: Client, args: list[bytes]) -> bytes:
-    """Delay each data command without blocking other clients. 0 turns the delay off."""
-    server.faults.delay(parse_non_negative(args[2]))
+@subcommand(DataNode, "EVICT key", 3)
+def _evict(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """Evict a key from a primary, and return whether it existed."""
+    if server.state.is_replica or client.db.get_raw(args[2]) is None:
+        return integer(0)
+    client.db.reclaim(args[2], 0, b"evicted")
+    client.propagate_as([b"DEL", args[2]])
+    server.eviction.evicted_keys += 1
+    return integer(1)
+
+
+@subcommand(DataNode, "PAUSE-REPLICATION <0|1>", 3)
+def _pause_replication(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """Stop or resume applying the stream of the current primary, if there is one."""
+    if server.replication.link is not None:
+        server.replication.link.hold_stream(is_held=_parse_flag(args[2]))
     return OK
 
 
@@ -492,10 +497,7 @@ def _empty(server: Server, client: Client, args: list[bytes]) -> bytes:
     commands_run = [command.name.encode() for command in server.table.original.values() if command.calls]
     if isinstance(server, DataNode):
         _delete_data(server, client)
-    for other in server.blocking:  # A delayed write would run in the emptied node.
-        if other.blocked is not None and other.blocked.kind == "pause" and other.connection is not None:
-            other.connection.close("DEBUG EMPTY")
-    server.faults.end()
+    server.context.admission.remove(Admission.INJECTED_OOM)
     server.cut_off(frozenset(), inbound=True, outbound=True)
     server.reset_stats()
     server.observation.recorder.clear()

@@ -232,7 +232,7 @@ class Dispatcher:
             return self.reject_unknown(client, args, unknown)
         rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
         blocking = self.blocking
-        if blocking.may_postpone and rejection in (None, SLOT_UNRELEASED) and blocking.postpone(client, command, args):
+        if blocking.pauses.active and rejection in (None, SLOT_UNRELEASED) and blocking.postpone(client, command, args):
             return NO_REPLY
         if rejection is not None:
             return self.reject(client, command, rejection)

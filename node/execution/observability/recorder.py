@@ -16,7 +16,7 @@ from .command_log import truncate_args
 if TYPE_CHECKING:
     from .observation import Observation
 
-_SENTINEL_NAME = re.compile(rb"sentinel-\w{8}-(cmd|pubsub)")
+_INTERNAL_NAME = re.compile(rb"sentinel-\w{8}-(cmd|pubsub)|pyredis-faults")
 
 
 class Recorder:
@@ -58,7 +58,7 @@ class Recorder:
             return
         if client.flags & (CLIENT_SCRIPT | CLIENT_TRUSTED | CLIENT_REPLICA) or client.blocked is not None:
             return  # Skip script calls, traffic between nodes and blocked commands that run again.
-        if command.is_data_command and self.entries.maxlen and not _SENTINEL_NAME.fullmatch(client.name):
+        if command.is_data_command and self.entries.maxlen and not _INTERNAL_NAME.fullmatch(client.name):
             words = truncate_args(self._observation.redact(command, args))
             entry = array([integer(client.clock.uncached_unix_us()), *map(bulk, words)])
             if len(self.entries) == self.entries.maxlen:

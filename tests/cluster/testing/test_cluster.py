@@ -165,7 +165,7 @@ def test_fail_next_fails_only_the_next_call(cluster: LocalCluster, client: redis
         with pytest.raises(OutOfMemoryError, match="no room"):
             client.incr("hits")
     assert client.incr("hits") == 1
-    with pytest.raises(NodeRefused, match="unknown command"):
+    with pytest.raises(ValueError, match="unknown command"):
         cluster.nodes[0].fail_next("NONSENSE", "ERR")
 
 
@@ -290,10 +290,10 @@ def test_reset_removes_snapshots_delayed_writes_and_hidden_settings() -> None:
     with LocalNode() as node:
         node.call("SET", "saved", 1)
         node.call("SAVE")
-        node.slow(60_000)
+        held = node.inject("hold-request")
         with socket.create_connection((node.host, node.port), timeout=60) as late:
             late.sendall(b"SET late 1\r\n")
-            wait_until(lambda: b"blocked_clients:1" in node.call("INFO", "clients"), "the delayed write")
+            held.wait()
             node.reset()
             assert late.recv(1) == b""
         node.kill()

@@ -179,12 +179,15 @@ def is_writable(server: Node) -> bool:
 
 
 def break_pauses(server: Node) -> None:
-    server.call("DEBUG", "FAIL-NEXT", "client|pause", "no pause", 1000)
+    _fail_commands(server, ("client|pause",), CommandError("no pause"))
 
 
 def begin_outage(server: Node, code: str) -> None:
     """Give Sentinels the errors of this state, but keep taking writes, as a server does that has just left it."""
-    error, names = CommandError("outage", code), ("ping", "info", "exec") if code == "BUSY" else ("ping",)
+    _fail_commands(server, ("ping", "info", "exec") if code == "BUSY" else ("ping",), CommandError("outage", code))
+
+
+def _fail_commands(server: Node, names: tuple[str, ...], error: CommandError) -> None:
     server.data.context.admission.add(
         Admission.INJECTED_ERROR, CHECK_ANY, lambda client, command, args: error if command.name in names else None
     )

@@ -14,37 +14,6 @@ def debug(plane: str, make_node: Callable[..., Node]) -> Node:
     return make_node(enable_debug_command="yes")
 
 
-def test_fail_next_fails_count_calls_without_running_them(debug: Node) -> None:
-    debug.ask("DEBUG", "FAIL-NEXT", "incr", "LOADING please wait", 2)
-    assert debug.error("INCR", "n") == "LOADING please wait"
-    assert debug.ask("SET", "other", 1) == b"OK"
-    assert debug.error("INCR", "n") == "LOADING please wait"
-    assert debug.ask("INCR", "n") == 1
-    assert debug.server.context.admission.mask == 0, "nothing is left that would cost time"
-
-
-def test_failing_lists_the_failures_that_are_left(debug: Node) -> None:
-    debug.ask("DEBUG", "FAIL-NEXT", "INCR", "no", 3)
-    debug.ask("DEBUG", "FAIL-NEXT", "CLIENT|ID", "no")
-    debug.error("INCR", "n")
-    assert debug.ask("DEBUG", "FAILING") == [[b"incr", 2], [b"client|id", 1]]
-    debug.error("CLIENT", "ID")
-    assert debug.ask("DEBUG", "FAILING") == [[b"incr", 2]]
-
-
-def test_fail_next_defaults_to_err_and_accepts_subcommands(debug: Node) -> None:
-    debug.ask("DEBUG", "FAIL-NEXT", "CLIENT|ID", "no")
-    assert debug.error("CLIENT", "ID") == "ERR no"
-    assert debug.error("DEBUG", "FAIL-NEXT", "nothing", "no").startswith("ERR unknown command")
-
-
-def test_fail_next_aborts_a_transaction(debug: Node) -> None:
-    debug.ask("DEBUG", "FAIL-NEXT", "GET", "OOM no")
-    debug.ask("MULTI")
-    assert debug.error("GET", "a") == "OOM no"
-    assert debug.error("EXEC").startswith("EXECABORT")
-
-
 def test_full_memory_rejects_denyoom_commands(debug: Node) -> None:
     debug.ask("SET", "a", 1)
     debug.ask("DEBUG", "FULL-MEMORY", 1)

@@ -1,0 +1,233 @@
+"""What faults find out about a fixture's servers, and do to them."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any, Protocol
+
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.protocol.resp import Argument
+
+from ...admin.connections import Access, AdminConnection, command_text
+from ...admin.durability import allowing_data_loss
+from ...admin.membership import promote
+from ...admin.plan import Address
+from ...admin.sentinel import SERVICE_NAME, fail_over_group, parse_fields, read_group, wait_for_group
+from ...admin.topology import Member, read_member
+from ...admin.waiting import READY_TIMEOUT_S, wait_for
+from ...errors import NodeRefused, OperatorError
+from ...resharding.migrate_keys import finish_slot, migrate, open_slot
+from .link import Request
+
+CLIENT_NAME = "pyredis-faults"
+"""The nodes leave this client out of `commands_seen`."""
+_DOWN_AFTER_MS = 300
+
+
+class Group(Protocol):
+    """The processes of a fixture."""
+
+    is_cluster: bool
+
+    @property
+    def access(self) -> Access: ...
+    def list_servers(self) -> list[Address]: ...
+    def list_sentinels(self) -> list[Address]: ...
+    def list_pids(self) -> list[int]: ...
+    def advance_clock(self, elapsed_us: int) -> None: ...
+
+
+class Servers:
+    """Any thread may call these methods. They raise `OperatorError`."""
+
+    def __init__(self, group: Group) -> None:
+        self.group = group
+        self.unreachable: list[tuple[Address, str]] = []
+        """The servers and routes at which every request of the application has its connection closed."""
+        self._lock = threading.Lock()
+        self._connections: dict[Address, AdminConnection] = {}
+
+    def close(self) -> None:
+        with self._lock:
+            while self._connections:
+                self._connections.popitem()[1].close()
+
+    def call(self, address: Address, *args: Argument, database: int = 0) -> Any:
+        with self._lock:
+            if (connection := self._connections.get(address)) is None:
+                connection = self._connections[address] = AdminConnection(address, self.group.access)
+            connection.drop_if_closed()
+            *_, reply = connection.pipeline([("CLIENT", "SETNAME", CLIENT_NAME), ("SELECT", database), args])
+        if isinstance(reply, ResponseError):
+            raise NodeRefused(address, command_text(args), reply.message)
+        return reply
+
+    def undo(self, address: Address, *args: Argument) -> None:
+        """Run a command that ends a fault, unless the test has stopped that server."""
+        if address in self.group.list_servers():
+            self.call(address, *args)
+
+    # Finding out
+
+    def find_server(self, request: Request) -> Address:
+        """Return the server on which a request will run, or that of its first key."""
+        if request.route == "gateway" and request.slot is not None:
+            return self._find_owner(request.slot, request.link.address)
+        return request.link.address
+
+    def find_primary(self, request: Request) -> Address:
+        """Like `find_server`, but return its primary if that is a replica."""
+        role = self.call(server := self.find_server(request), "ROLE")
+        return server if role[0] == b"master" else Address(server.host, int(role[2]))
+
+    def _find_owner(self, slot: int, asked: Address) -> Address:
+        for first, last, (_, port, *_), *_ in self.call(asked, "CLUSTER", "SLOTS"):
+            if first <= slot <= last:
+                return Address(asked.host, port)
+        raise OperatorError(f"slot {slot} has no owner")
+
+    def list_primaries(self) -> list[Address]:
+        return [each for each in self.group.list_servers() if self.call(each, "ROLE")[0] == b"master"]
+
+    def list_replicas(self, primary: Address) -> list[Address]:
+        role = self.call(primary, "ROLE")
+        ports = [int(port) for _, port, _ in role[2]] if role[0] == b"master" else []
+        return [each for each in self.group.list_servers() if each.port in ports] if ports else []
+
+    def read_setting(self, address: Address, name: str) -> str:
+        return str(self.call(address, "CONFIG", "GET", name)[1].decode())
+
+    def read_ttls_ms(self, request: Request) -> dict[bytes, int]:
+        """Return the TTL, or -1, of each key of a request that exists on its primary."""
+        ttls_ms: dict[bytes, int] = {}
+        primary = self.find_primary(request)
+        for key in dict.fromkeys(request.keys):
+            with suppress(NodeRefused):  # It is on another shard.
+                if (ttl_ms := self.call(primary, "PTTL", key, database=request.database)) != -2:
+                    ttls_ms[key] = ttl_ms
+        return ttls_ms
+
+    def list_clients(self, address: Address, flags: str) -> list[str]:
+        """Return the IDs of the clients that have one of these flags of CLIENT LIST, apart from Sentinels."""
+        lines = self.call(address, "CLIENT", "LIST").decode(errors="replace").splitlines()
+        clients = (dict(field.partition("=")[::2] for field in line.split()) for line in lines)
+        return [c["id"] for c in clients if {*c["flags"]} & {*flags} and not c["name"].startswith("sentinel-")]
+
+    # Connections
+
+    def disconnect(self, address: Address, flags: str) -> None:
+        for client_id in self.list_clients(address, flags):
+            self.call(address, "CLIENT", "KILL", "ID", client_id)
+
+    @contextmanager
+    def being_unreachable(self, address: Address, route: str) -> Iterator[None]:
+        """Close each connection that sends or awaits something. Idle ones survive, as they do a network outage."""
+        self.unreachable.append((address, route))
+        try:
+            self.disconnect(address, "bPt")  # blocked, subscribed or tracking
+            yield
+        finally:
+            self.unreachable.remove((address, route))
+
+    # Replication
+
+    def wait_for_replicas(self, primary: Address, replicas: list[Address]) -> None:
+        """Wait until replicas have all that their primary has now."""
+        offset = self.call(primary, "ROLE")[1]
+
+        def find_lagging() -> str | None:
+            for replica in replicas:
+                role = self.call(replica, "ROLE")
+                if role[0] != b"slave" or role[2:4] != [primary.port, b"connected"] or role[4] < offset:
+                    return f"{replica} has not caught up with {primary}"
+            return None
+
+        wait_for(find_lagging, READY_TIMEOUT_S)
+
+    def pause_replicas(self, primary: Address) -> list[Address]:
+        """Let a primary's replicas catch up, stop them there, and return them."""
+        replicas = self.list_replicas(primary)
+        self.wait_for_replicas(primary, replicas)
+        for replica in replicas:
+            self.call(replica, "DEBUG", "PAUSE-REPLICATION", 1)
+        return replicas
+
+    def resume_replicas(self, replicas: list[Address]) -> None:
+        for replica in replicas:
+            self.undo(replica, "DEBUG", "PAUSE-REPLICATION", 0)
+
+    # Failovers. Each returns once every process names the new primary.
+
+    def fail_over(self, primary: Address) -> None:
+        """Replace a primary without losing a write."""
+        if self.group.is_cluster:
+            self._promote(primary, None)
+        else:
+            everyone = [*self.group.list_servers(), *self.group.list_sentinels()]
+            fail_over_group(everyone, self.group.access)
+            wait_for_group(everyone, self.group.access)
+
+    @contextmanager
+    def forcing_failover(self, primary: Address) -> Iterator[None]:
+        """Replace a primary without asking it. Its connections stay open during the block."""
+        if self.group.is_cluster:
+            self._promote(primary, "FORCE")
+            yield
+            return
+        sentinels = self.group.list_sentinels()
+        others = [each for each in (*self.group.list_servers(), *sentinels) if each != primary]
+        with ExitStack() as undo:
+            for sentinel in sentinels:
+                usual_ms = parse_fields(self.call(sentinel, "SENTINEL", "MASTER", SERVICE_NAME))[
+                    "down-after-milliseconds"
+                ]
+                set_down_after = ("SENTINEL", "SET", SERVICE_NAME, "down-after-milliseconds")
+                undo.callback(self.call, sentinel, "DEBUG", "CUT-OFF")
+                undo.callback(self.call, sentinel, *set_down_after, usual_ms)
+                self.call(sentinel, "DEBUG", "CUT-OFF", primary.port)
+                self.call(sentinel, *set_down_after, _DOWN_AFTER_MS)
+            wait_for_group(others, self.group.access)
+            yield
+            successor = read_group(sentinels, self.group.access).require_primary()
+            self.call(primary, "REPLICAOF", successor.host, successor.port)  # Sentinel would wait 8 seconds first.
+            self.call(primary, "CLIENT", "KILL", "TYPE", "normal")
+
+    def _promote(self, primary: Address, mode: str | None) -> None:
+        replicas = self.list_replicas(primary)
+        with self._reading_members(primary, replicas[0]) as (old, new):
+            promote(new, mode)
+            self._wait_for_owner(next(iter(old.myself.slots)), new.address)
+        self.wait_for_replicas(replicas[0], [primary, *replicas[1:]])
+
+    def _wait_for_owner(self, slot: int, owner: Address) -> None:
+        def find_unaware() -> str | None:
+            unaware = [each for each in self.group.list_servers() if self._find_owner(slot, each) != owner]
+            return f"{unaware[0]} does not know that {owner} has slot {slot}" if unaware else None
+
+        wait_for(find_unaware, READY_TIMEOUT_S)
+
+    @contextmanager
+    def _reading_members(self, *addresses: Address) -> Iterator[list[Member]]:
+        with ExitStack() as opened:
+            yield [read_member(opened.enter_context(AdminConnection(each, self.group.access))) for each in addresses]
+
+    # Slots
+
+    @contextmanager
+    def moving_slot(self, request: Request) -> Iterator[None]:
+        """Move a request's first key to another primary, and the rest of its slot when the block ends."""
+        slot = request.slot
+        assert slot is not None
+        owner = self._find_owner(slot, request.link.address)
+        with self._reading_members(owner, next(each for each in self.list_primaries() if each != owner)) as members:
+            source, target = members
+            with allowing_data_loss(members):  # Sync mode has no MIGRATE otherwise.
+                open_slot(slot, source, target)
+                source.connection.call("SELECT", request.database)
+                migrate(slot, request.keys[:1], request.database, source, target, replace=False)
+            yield
+            with allowing_data_loss(members):
+                finish_slot(slot, source, target, [], False, lambda count: None)
+        self._wait_for_owner(slot, target.address)

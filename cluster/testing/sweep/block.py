@@ -1,0 +1,117 @@
+"""The `with` block in which a run's commands are recorded, and its fault is injected."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from types import TracebackType
+from typing import Self
+
+from ..faults.injector import Rule, Step
+from ..faults.kinds import FAULTS, HANDSHAKE_FAULT
+from ..group import Injection, Lifecycle
+from .client_errors import is_fault_error
+
+
+@dataclass(frozen=True)
+class Trial:
+    """A fault at the `number`th of `total` commands, which went to the fixture with the index `fixture`."""
+
+    rule: Rule
+    fixture: int
+    number: int
+    total: int
+
+    def __str__(self) -> str:
+        return f"{self.rule.fault}:{self.number}"
+
+    def describe(self) -> str:
+        noun = "handshake command" if self.rule.fault == HANDSHAKE_FAULT else "command"
+        return f"{FAULTS[self.rule.fault].event} at {noun} {self.number} of {self.total}"
+
+
+class FaultBlock:
+    """Marks the commands of a test that get faults. This is the `redis_faults` fixture.
+
+    Use it in `with` or `async with`. The fault ends with the block, so the code after it can check the data. If a test
+    has several blocks, their commands are numbered as one sequence.
+
+    Attributes:
+        fault: The name of this run's fault, such as `"lose-reply"`, or None in a run without one.
+        error: The client's exception that the fault has caused and the block has suppressed, or None.
+    """
+
+    def __init__(
+        self,
+        find_fixtures: Callable[[], Sequence[Lifecycle]],
+        trial: Trial | None,
+        *,
+        candidates: Sequence[str],
+        errors: tuple[type[BaseException], ...],
+    ) -> None:
+        self.fault = trial.rule.fault if trial else None
+        self.error: BaseException | None = None
+        self._find_fixtures = find_fixtures
+        self._trial = trial
+        self._candidates = [*candidates]
+        self._errors = errors
+        self._steps: list[tuple[int, Step]] = []
+        """Each request so far, after the index of its fixture."""
+        self._hit = ""
+        """The request that got the fault."""
+        self._injection: Injection | None = None
+        self._cleanup: ExitStack | None = None
+
+    def __enter__(self) -> Self:
+        if self._cleanup is not None:
+            raise RuntimeError("fault blocks cannot be nested")
+        if not (fixtures := self._find_fixtures()):
+            raise RuntimeError("a fault block needs servers: also use redis_node, redis_cluster or redis_sentinel")
+        with ExitStack() as cleanup:
+            for index, fixture in enumerate(fixtures):
+                fixture._use_injector("start_recording", self._candidates)
+                cleanup.callback(self._collect_steps, index, fixture)
+            if (trial := self._trial) is not None and not self._hit and trial.fixture < len(fixtures):
+                earlier = [step.command for index, step in self._steps if index == trial.fixture]
+                rule = replace(trial.rule, occurrence=trial.rule.occurrence - earlier.count(trial.rule.command or ""))
+                self._injection = Injection(fixtures[trial.fixture], rule)
+                cleanup.callback(self._end_fault)
+            self._cleanup = cleanup.pop_all()
+        return self
+
+    def __exit__(
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        __tracebackhide__ = True
+        had_hit, steps_before = self._injection is None, len(self._steps)
+        cleanup, self._cleanup = self._cleanup, None
+        assert cleanup is not None, "the block has been entered"
+        cleanup.close()
+        self._injection = None
+        if exc is None and self._candidates and len(self._steps) == steps_before:
+            raise AssertionError(
+                "No command reached the servers inside the fault block. Does the client use their URL?"
+            )
+        if exc is None or had_hit or not self._hit or not is_fault_error(exc, self._errors):
+            return False
+        self.error = exc
+        return True
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        return self.__exit__(exc_type, exc, traceback)
+
+    def _collect_steps(self, index: int, fixture: Lifecycle) -> None:
+        self._steps += [(index, step) for step in fixture._use_injector("stop_recording")]
+
+    def _end_fault(self) -> None:
+        if (injection := self._injection) is not None:
+            try:
+                injection.release()
+            finally:
+                self._hit = "".join(injection.hits)

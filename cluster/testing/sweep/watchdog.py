@@ -1,0 +1,54 @@
+"""Interrupt a run that hangs."""
+
+from __future__ import annotations
+
+import _thread
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+
+_SIGNAL = signal.SIGVTALRM
+"""pytest-timeout and job queues use SIGALRM."""
+_REPEAT_S = 5.0
+
+
+class Hang(BaseException):
+    """Raised where a run is waiting. It is no `Exception`, because a retry loop would catch that."""
+
+
+@contextmanager
+def limit_time(timeout_s: float, unblock: Callable[[], object]) -> Iterator[None]:
+    """Raise `Hang` if the block takes too long. Only the main thread can be interrupted, so also call `unblock`."""
+    hang = Hang(f"the test was still running after {timeout_s:g} s")
+    is_main = threading.current_thread() is threading.main_thread()
+    running, watching = _thread.allocate_lock(), _thread.allocate_lock()  # They ignore a mocked clock.
+    has_expired = False
+
+    def interrupt(*_: object) -> None:
+        if running.locked():
+            raise hang
+
+    def watch(thread_id: int) -> None:
+        nonlocal has_expired
+        try:
+            while not running.acquire(timeout=_REPEAT_S if has_expired else timeout_s):
+                has_expired = True
+                if is_main:
+                    signal.pthread_kill(thread_id, _SIGNAL)
+                unblock()
+            running.release()
+        finally:
+            watching.release()
+
+    with ExitStack() as cleanup:
+        if is_main:
+            cleanup.callback(signal.signal, _SIGNAL, signal.signal(_SIGNAL, interrupt))
+        running.acquire()
+        watching.acquire()
+        _thread.start_new_thread(watch, (_thread.get_ident(),))
+        cleanup.callback(watching.acquire)
+        cleanup.callback(running.release)
+        yield
+    if has_expired:
+        raise hang
