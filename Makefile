@@ -18,7 +18,7 @@ unexport PYTHONDONTWRITEBYTECODE
 unexport PYTHONPATH
 
 .PHONY: help cluster stop test test-fast test-system test-interop test-long coverage check format sanitize fuzz docs
-.PHONY: redis-8 valkey-9 seaweedfs kubernetes lock bench pictures alerts profile soak simulate simulate-coverage mutants simulate-cores measure release pythons clean
+.PHONY: redis-8 valkey-9 old-releases seaweedfs kubernetes lock bench pictures alerts profile soak simulate simulate-coverage mutants simulate-cores measure release pythons clean
 
 help: ## List these targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "%-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -72,6 +72,8 @@ docs: $(BIN)/.docs $(PACKAGE_LINKS) ## Build the documentation into build/site
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
 redis-8: build/redis-8/bin/redis-server ## Install Redis 8 from conda-forge, for the tests that compare with it
+
+old-releases: build/old-releases/.installed ## Install the releases with and without the bugs that the fault sweep must find
 
 valkey-9: build/valkey-9/bin/valkey-server ## Install Valkey 9 from conda-forge, for its fuzzer, `bench` and some long tests
 
@@ -180,6 +182,12 @@ build/traffic/.recorded: scripts/record_traffic.py | build/redis-8/bin/redis-ser
 	$(PYTHON) -m venv build/traffic/venv
 	build/traffic/venv/bin/pip install --quiet bullmq==3.4.4 celery==5.7.0 django==5.2.20 hiredis packaging rq==3.1.0
 	build/traffic/venv/bin/python $< build/redis-8/bin/redis-server build/traffic
+	touch $@
+
+build/old-releases/.installed: | $(BIN)/.pip
+	$(PIP) --target $(@D)/fastapi 'fastapi==0.115.*'
+	for each in redis==4.5.1 redis==4.5.5 rq==1.11.1 fastapi-limiter==0.1.5 fastapi-limiter==0.1.6 async-timeout pytest-asyncio; do \
+		$(PIP) --no-deps --target $(@D)/$$each $$each || exit; done
 	touch $@
 
 build/redis-8/bin/redis-server:

@@ -48,6 +48,7 @@ nav:
           - guides/probabilistic.md
       - Test:
           - guides/testing.md
+          - guides/fault-sweep.md
           - guides/migrating-tests.md
           - guides/verify.md
       - Run a cluster:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import psutil
-from pyredis_cluster.node.host.platform import is_cwd_deleted, read_start_ticks
+from pyredis_cluster.node.host.platform import is_cwd_deleted, owns_connection, read_start_ticks
 
 STOP_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0
@@ -52,6 +52,17 @@ def is_alive(process: ProcessHandle) -> bool:
     A zombie counts as alive while it has other threads, because a thread that waits for the disk keeps its ports open.
     """
     return _read_status(process) is not None
+
+
+def has_connection(pids: Sequence[int], source: tuple[str, int], target: tuple[str, int]) -> bool:
+    """Return whether one of these processes has opened a TCP connection."""
+    with suppress(OSError):  # On Linux, psutil would parse the whole machine's sockets, once for each process.
+        return owns_connection(pids, source, target)
+    for pid in pids:
+        with suppress(psutil.Error):
+            if any((each.laddr, each.raddr) == (source, target) for each in psutil.Process(pid).net_connections("tcp")):
+                return True
+    return False
 
 
 def is_frozen(process: ProcessHandle) -> bool:

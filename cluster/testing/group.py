@@ -81,6 +81,8 @@ _IRREVERSIBLE_COMMANDS = frozenset(
     )
 )
 """Commands whose effects survive emptying the data. After one of them, `reset` replaces the nodes."""
+_MOVING_COMMANDS = frozenset({b"cluster|failover", b"cluster|setslot"})
+"""Those among them with which injected faults move roles and slots."""
 _UNUSED_ADVICE = "Compare with `commands_seen`: the client may send another command, or send it to another node."
 _NOT_STARTED = OperatorError("not started: use a `with` block or call `start` first")
 
@@ -144,6 +146,7 @@ class NodeGroup:
         """A connection to each node, in the order of `local.nodes`."""
         self.is_tainted = False
         """Whether a test has changed something that emptying the nodes cannot undo."""
+        self._layout: list[list[bytes]] = []
         self.url_database = 0
         """The database of the last URL that was requested since the start or the last reset."""
         self._clock: ClockFile | None = None
@@ -278,12 +281,18 @@ class NodeGroup:
         elif self.is_cluster:
             local.wait_until_ready(self.access)
             wait_for(self._find_unlisted_replicas, READY_TIMEOUT_S)
+            self._layout = self._read_layout()
         self.call_all("DEBUG", "RECORD", RECORDED_MAX)
 
     def _find_unlisted_replicas(self) -> str | None:
         """Return a message until every node lists all replicas in CLUSTER SLOTS."""
         listed = [sum(len(nodes) for _, _, *nodes in slots) for slots in self.call_all("CLUSTER", "SLOTS")]
         return None if min(listed) == self.size else "not every node knows that all replicas are in sync"
+
+    def _read_layout(self) -> list[list[bytes]]:
+        """Return each node's primary and slots, including the open ones."""
+        lines = (line.split() for text in self.call_all("CLUSTER", "NODES") for line in text.splitlines())
+        return [[fields[3], *fields[8:]] for fields in lines if b"myself" in fields[2]]
 
     def _discard(self) -> None:
         for connection in self.connections:
@@ -296,6 +305,7 @@ class NodeGroup:
 
     def stop(self) -> None:
         """Kill the nodes and delete their files. Idempotent."""
+        self.is_tainted = True
         with suppress(OperatorError):
             self.injector.reset()
         with self.lock:
@@ -310,10 +320,10 @@ class NodeGroup:
 
     def reset(self) -> None:
         """Empty the nodes, or replace them if that is not enough."""
-        self.injector.reset()
+        has_moved_back = self.injector.reset()
         with self.lock:
             self.url_database = 0
-            if self._started is not None and self._try_empty():
+            if self._started is not None and self._try_empty(has_moved_back=has_moved_back):
                 self.set_clock(ClockSetting())
                 return
             self._discard()
@@ -338,11 +348,13 @@ class NodeGroup:
 
     def list_servers(self) -> list[Address]:
         """Return the responsive nodes that hold data."""
-        return [self.connections[each].address for each in range(self.size - self._sentinels) if self.responsive(each)]
+        return self._list_responsive(range(self.size - self._sentinels))
 
     def list_sentinels(self) -> list[Address]:
         """Return the responsive Sentinels."""
-        indexes = range(self.size - self._sentinels, self.size)
+        return self._list_responsive(range(self.size - self._sentinels, self.size))
+
+    def _list_responsive(self, indexes: range) -> list[Address]:
         return [self.connections[each].address for each in indexes if self.responsive(each)]
 
     def list_pids(self) -> list[int]:
@@ -378,7 +390,7 @@ class NodeGroup:
         commands = ([word.decode(errors="replace") for word in words] for _, *words in found)
         return [[name.upper(), *arguments] for name, *arguments in commands]
 
-    def _try_empty(self) -> bool:
+    def _try_empty(self, *, has_moved_back: bool) -> bool:
         """Empty the nodes, and return whether that restored their initial state."""
         if self.is_tainted:
             return False
@@ -386,7 +398,8 @@ class NodeGroup:
             for connection in self.connections:
                 connection.begin([("DEBUG", "EMPTY"), ("CLUSTER", "INFO") if self.is_cluster else ("PING",)])
             replies = [connection.finish() for connection in self.connections]
-            if not all(_is_clean(*each) for each in replies):
+            undone = _MOVING_COMMANDS if has_moved_back and self._read_layout() == self._layout else frozenset()
+            if not all(_is_clean(commands_run, state, undone) for commands_run, state in replies):
                 return False
             if self.is_cluster:
                 wait_for(self._find_remaining_metadata, _FLUSH_TIMEOUT_S)
@@ -403,10 +416,10 @@ class NodeGroup:
         return None if is_done else "the nodes differ from the catalog"
 
 
-def _is_clean(commands_run: object, state: object) -> bool:
+def _is_clean(commands_run: object, state: object, undone: frozenset[bytes]) -> bool:
     """Return whether an emptied node is healthy and has run no command with lasting effects."""
     is_healthy = isinstance(state, bytes) and (state == b"PONG" or b"cluster_state:ok" in state)
-    return is_healthy and isinstance(commands_run, list) and _IRREVERSIBLE_COMMANDS.isdisjoint(commands_run)
+    return is_healthy and isinstance(commands_run, list) and _IRREVERSIBLE_COMMANDS.intersection(commands_run) <= undone
 
 
 class Injection:
@@ -601,7 +614,7 @@ class Lifecycle(Handle, ABC):
         ```
 
         Args:
-            fault: One of the [faults](../../guides/fault-sweep.md#the-faults).
+            fault: A name from the guide to the fault sweep, such as `"lose-reply"`.
             command: The name that the client sends, as shown in `commands_seen`. By default, any command matches
                 except those of a handshake.
             key: A glob pattern that one of the command's keys must match. EXEC has the keys of its transaction.

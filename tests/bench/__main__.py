@@ -22,6 +22,7 @@ from .clients.libraries import LIBRARIES
 from .clients.measure import measure_clients
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
+from .fault_sweep import measure_fault_sweeps
 from .large_cluster import measure_large_cluster
 from .resources import (
     measure_idle,
@@ -41,7 +42,7 @@ from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
 
 SECTIONS = (
-    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
+    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients", "fault-sweep"),
     *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
@@ -153,6 +154,8 @@ def _run_sections(
         yield report.render_large_cluster({name: dict(measure_large_cluster(each)) for name, each in commands.items()})
     if "catalog" in sections:
         yield report.render_catalog(dict(measure_catalog()))
+    if "fault-sweep" in sections:
+        yield report.render_fault_sweep([*measure_fault_sweeps(min(rounds, SLOW_ROUNDS_MAX))])
     if "sentinel" in sections:
         redis = programs[report.REDIS]
         yield report.render_sentinel(

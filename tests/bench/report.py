@@ -11,7 +11,7 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import catalog, durability, indexes, large_cluster, sentinel, sizes, timeseries
+from . import catalog, durability, fault_sweep, indexes, large_cluster, sentinel, sizes, timeseries
 from .chart import Line, render_chart, render_panels
 from .clients import libraries, load
 from .clients.measure import SHARDS, Results
@@ -274,6 +274,17 @@ def render_catalog(results: Mapping[str, float]) -> str:
 Six nodes have {catalog.USERS:,} users and {catalog.INDEXES} indexes. A change lasts until all have applied it.
 
 {_table(["Measure", "Result"], [[label, f"{value:,.0f}"] for label, value in results.items()])}
+"""
+
+
+def render_fault_sweep(results: Iterable[tuple[str, int, list[float]]]) -> str:
+    rows = [[label, str(runs), _spread(durations_s, ".1f")] for label, runs, durations_s in results]
+    return f"""## Fault sweep
+
+The test sends three writes and two reads with the bundled client. It waits {fault_sweep.CLIENT_WAIT_MS} ms for whatever a
+fault withholds, which the times include. A client with longer timeouts adds those.
+
+{_table(["Sweep", "Runs", "Seconds"], rows)}
 """
 
 

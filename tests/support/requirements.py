@@ -42,6 +42,11 @@ def _find_earlier_build() -> str | None:
     return None
 
 
+def _find_old_releases() -> str | None:
+    directory = ROOT / "build/old-releases"
+    return str(directory) if (directory / ".installed").exists() else None
+
+
 def _find_firewall() -> str | None:
     command = [sys.executable, "-c", "from pyredis_cluster.chaos.firewall import Firewall; Firewall()"]
     return find_nft() if subprocess.run(command, capture_output=True, check=False).returncode == 0 else None
@@ -78,6 +83,7 @@ REQUIREMENTS = {
     "kubernetes": Requirement(
         partial(shutil.which, str(ROOT / "build/kubernetes/bin/helm")), "install micromamba, then make kubernetes"
     ),
+    "old-releases": Requirement(_find_old_releases, "make old-releases"),
     "redis-8": Requirement(
         partial(shutil.which, str(ROOT / "build/redis-8/bin/redis-server")), "install micromamba, then make redis-8"
     ),

@@ -15,9 +15,9 @@ from pyredis_cluster.node.protocol.arguments.glob import matches
 from ...admin.plan import Address
 from ...admin.waiting import READY_TIMEOUT_S
 from ...errors import OperatorError
+from ...local.processes import has_connection
 from .kinds import FAULTS, HANDSHAKE_FAULT, Condition, Hit
 from .link import Link, Request
-from .peers import has_connection
 from .servers import Group, Servers
 
 STEPS_MAX = 10_000
@@ -159,8 +159,8 @@ class Injector:
                 labels.append(self._rules.pop(rule_id).rule.label)
         return labels
 
-    def reset(self) -> None:
-        """Forget everything. Held requests never run."""
+    def reset(self) -> bool:
+        """Forget everything, and return as `Servers.reset` does. Held requests never run."""
         self._recording = None
         self.update_links()
         for rule_id, progress in [*self._rules.items()]:
@@ -170,7 +170,7 @@ class Injector:
             with suppress(OperatorError):
                 self.release(rule_id)
         self._rules.clear()
-        self._servers.close()
+        return self._servers.reset()
 
     def _find(self, rule_id: int) -> _Progress:
         if rule_id not in self._rules:
@@ -224,6 +224,7 @@ class Injector:
             request.finish()
 
     def _is_internal(self, request: Request) -> bool:
+        """Go by the sending process, because a replica, a Sentinel and an application may all begin with PING."""
         link, (host, _, port) = request.link, request.peer.rpartition(":")
         if request.route != "direct" or request.client_id in link.application_ids:
             return False

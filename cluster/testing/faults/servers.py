@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import Any, Protocol
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -30,6 +31,7 @@ class Group(Protocol):
     """The processes of a fixture."""
 
     is_cluster: bool
+    is_tainted: bool
 
     @property
     def access(self) -> Access: ...
@@ -48,11 +50,18 @@ class Servers:
         """The servers and routes at which every request of the application has its connection closed."""
         self._lock = threading.Lock()
         self._connections: dict[Address, AdminConnection] = {}
+        self._reversals: list[Callable[[], None]] = []
 
-    def close(self) -> None:
+    def reset(self) -> bool:
+        """Try to move a cluster's roles and slots back, unless it is tainted. Return whether there were any to move."""
+        reversals, self._reversals = [] if self.group.is_tainted else self._reversals, []
+        with suppress(OperatorError):  # The caller checks the result.
+            for reverse in reversed(reversals):
+                reverse()
         with self._lock:
             while self._connections:
                 self._connections.popitem()[1].close()
+        return bool(reversals)
 
     def call(self, address: Address, *args: Argument, database: int = 0) -> Any:
         with self._lock:
@@ -163,7 +172,8 @@ class Servers:
     def fail_over(self, primary: Address) -> None:
         """Replace a primary without losing a write."""
         if self.group.is_cluster:
-            self._promote(primary, None)
+            self._promote(successor := self.list_replicas(primary)[0], primary)
+            self._reversals.append(partial(self._promote, primary, successor))
         else:
             everyone = [*self.group.list_servers(), *self.group.list_sentinels()]
             fail_over_group(everyone, self.group.access)
@@ -173,7 +183,8 @@ class Servers:
     def forcing_failover(self, primary: Address) -> Iterator[None]:
         """Replace a primary without asking it. Its connections stay open during the block."""
         if self.group.is_cluster:
-            self._promote(primary, "FORCE")
+            self._promote(self.list_replicas(primary)[0], primary, "FORCE")
+            self.group.is_tainted = True  # The old primary has set its data aside.
             yield
             return
         sentinels = self.group.list_sentinels()
@@ -194,12 +205,11 @@ class Servers:
             self.call(primary, "REPLICAOF", successor.host, successor.port)  # Sentinel would wait 8 seconds first.
             self.call(primary, "CLIENT", "KILL", "TYPE", "normal")
 
-    def _promote(self, primary: Address, mode: str | None) -> None:
-        replicas = self.list_replicas(primary)
-        with self._reading_members(primary, replicas[0]) as (old, new):
-            promote(new, mode)
-            self._wait_for_owner(next(iter(old.myself.slots)), new.address)
-        self.wait_for_replicas(replicas[0], [primary, *replicas[1:]])
+    def _promote(self, replica: Address, primary: Address, mode: str | None = None) -> None:
+        others = [each for each in self.list_replicas(primary) if each != replica]
+        with self._reading_members(replica) as (member,):
+            self._wait_for_owner(next(iter(promote(member, mode).myself.slots)), replica)
+        self.wait_for_replicas(replica, [primary, *others])
 
     def _wait_for_owner(self, slot: int, owner: Address) -> None:
         def find_unaware() -> str | None:
@@ -221,13 +231,23 @@ class Servers:
         slot = request.slot
         assert slot is not None
         owner = self._find_owner(slot, request.link.address)
-        with self._reading_members(owner, next(each for each in self.list_primaries() if each != owner)) as members:
-            source, target = members
-            with allowing_data_loss(members):  # Sync mode has no MIGRATE otherwise.
-                open_slot(slot, source, target)
-                source.connection.call("SELECT", request.database)
-                migrate(slot, request.keys[:1], request.database, source, target, replace=False)
+        other = next(each for each in self.list_primaries() if each != owner)
+        with self._opening_slot(slot, owner, other) as (source, target):
+            source.connection.call("SELECT", request.database)
+            migrate(slot, request.keys[:1], request.database, source, target, replace=False)
             yield
-            with allowing_data_loss(members):
-                finish_slot(slot, source, target, [], False, lambda count: None)
-        self._wait_for_owner(slot, target.address)
+
+        def move_back() -> None:
+            with self._opening_slot(slot, other, owner):
+                pass
+
+        self._reversals.append(move_back)
+
+    @contextmanager
+    def _opening_slot(self, slot: int, owner: Address, other: Address) -> Iterator[tuple[Member, Member]]:
+        # Sync mode rejects MIGRATE unless data loss is allowed.
+        with self._reading_members(owner, other) as (source, target), allowing_data_loss([source, target]):
+            open_slot(slot, source, target)
+            yield source, target
+            finish_slot(slot, source, target, [], False, lambda count: None)
+        self._wait_for_owner(slot, other)

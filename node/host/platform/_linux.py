@@ -13,7 +13,7 @@ import socket
 import struct
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,6 +30,11 @@ _CLONE_NEWUSER = 0x10000000
 _CLONE_NEWNET = 0x40000000
 _SIOCSIFFLAGS = 0x8914
 _IFF_UP = 1
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
+_NLM_F_REQUEST = 1
+_NETLINK_HEADER = struct.Struct("=IHHII")
+_INET_DIAG_INODE_OFFSET = 68
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _OOM_SCORE = Path("/proc/self/oom_score_adj")
@@ -220,6 +225,27 @@ def write_oom_score(score: int) -> None:
 
 IS_FORK_SAFE = True
 """Whether a forked child may use the system's libraries without calling exec first."""
+
+
+def owns_connection(pids: Iterable[int], source: tuple[str, int], target: tuple[str, int]) -> bool:
+    """Return whether one of these processes has a TCP socket. Raise OSError if there is no quick way to tell."""
+    query = struct.pack("=BBxxi", socket.AF_INET, socket.IPPROTO_TCP, -1)  # See sock_diag(7).
+    query += struct.pack("!HH16s16sIq", source[1], target[1], *map(socket.inet_aton, (source[0], target[0])), 0, -1)
+    header = _NETLINK_HEADER.pack(_NETLINK_HEADER.size + len(query), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(header + query)
+        answer = kernel.recv(1024, socket.MSG_DONTWAIT)
+    if _NETLINK_HEADER.unpack_from(answer)[1] != _SOCK_DIAG_BY_FAMILY:
+        raise OSError("the kernel does not describe this socket")
+    (inode,) = struct.unpack_from("=I", answer, _NETLINK_HEADER.size + _INET_DIAG_INODE_OFFSET)
+    return any(f"socket:[{inode}]" in _list_open_files(pid) for pid in pids)
+
+
+def _list_open_files(pid: int) -> Iterator[str]:
+    with suppress(FileNotFoundError):
+        for fd in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(FileNotFoundError):
+                yield os.readlink(f"/proc/{pid}/fd/{fd}")
 
 
 def is_cwd_deleted(process: psutil.Process) -> bool:

@@ -230,6 +230,10 @@ IS_FORK_SAFE = False
 """On macOS, name lookups and setproctitle use frameworks that can crash in a forked child."""
 
 
+def owns_connection(pids: Iterable[int], source: tuple[str, int], target: tuple[str, int]) -> bool:
+    _raise_unsupported()
+
+
 def is_cwd_deleted(process: psutil.Process) -> bool:
     """Return whether the path of a process's working directory no longer exists."""
     return not os.path.exists(process.cwd())

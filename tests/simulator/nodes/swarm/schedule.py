@@ -28,7 +28,6 @@ _BEGINNINGS = re.compile(
     r"|\+selected-slave|User requested shutdown"
 )
 """Log lines with which a save, a rewrite, a sync or a change of primary begins."""
-_MIGRATION_STEP = re.compile(b"SYNCSLOTS|RESTORE-ASKING")
 
 
 class _Lane(Waitable):
@@ -122,7 +121,8 @@ class Swarm:
 
     def _on_send(self, machine: Machine, data: bytes) -> None:
         """Follow migrations by their messages, because they log only their end."""
-        if self._world.settings.is_cluster and _MIGRATION_STEP.search(data) and (node := self._find_data_node(machine)):
+        is_step = self._world.settings.is_cluster and (b"SYNCSLOTS" in data or b"RESTORE-ASKING" in data)
+        if is_step and (node := self._find_data_node(machine)):
             jobs = [job for job in node.data.migrations.jobs() if job.exporting and not job.state.is_final]
             moving = [node.core.slot_map.migrating, *(job.slots for job in jobs)]
             for lane in self._lanes:
