@@ -6,6 +6,7 @@ import threading
 import time
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import count
 from math import inf
 from typing import NamedTuple
@@ -237,10 +238,11 @@ class Injector:
         recording, time_ns = self._recording, time.monotonic_ns()
         if recording is None or request.route == "forwarded" or len(recording.steps) >= STEPS_MAX:
             return
+        holds = cache(lambda condition: self._holds(condition, request))
         faults = {
-            name: self._holds(FAULTS[name].is_worthwhile, request)
+            name: holds(FAULTS[name].is_worthwhile)
             for name in recording.faults
-            if Rule(name).selects(request) and self._holds(FAULTS[name].is_possible, request)
+            if Rule(name).selects(request) and holds(FAULTS[name].is_possible)
         }
         recording.steps.append(Step(time_ns, request.command, str(request), request.is_handshake, faults))
 

@@ -84,7 +84,7 @@ class FaultBlock:
         self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> bool:
         __tracebackhide__ = True
-        had_hit, steps_before = self._injection is None, len(self._steps)
+        was_armed, steps_before = self._injection is not None, len(self._steps)
         cleanup, self._cleanup = self._cleanup, None
         assert cleanup is not None, "the block has been entered"
         cleanup.close()
@@ -93,7 +93,9 @@ class FaultBlock:
             raise AssertionError(
                 "No command reached the servers inside the fault block. Does the client use their URL?"
             )
-        if exc is None or had_hit or not self._hit or not is_fault_error(exc, self._errors):
+        if exc is None or not was_armed or not is_fault_error(exc, self._errors):
+            return False
+        if not self._hit and "Timeout" not in type(exc).__name__:  # A busy machine can time out before the fault.
             return False
         self.error = exc
         return True

@@ -74,6 +74,8 @@ def sweep_faults(test: Callable[[FaultBlock], object], *servers: Lifecycle, **op
             sweep.end_run(has_failed=False)
     if first is None:
         return sweep.result
-    failure = SweepFailed(sweep.describe_findings(lambda run: f"sweep_faults(..., faults=[{run!r}])", repr(first)))
+    failure = SweepFailed(
+        sweep.describe_findings(lambda run: f"sweep_faults(..., faults=[{run!r}])", f"{type(first).__name__}: {first}")
+    )
     failure.result = sweep.result
     raise failure from first
