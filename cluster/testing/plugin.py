@@ -322,13 +322,11 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
     if _sweep not in item.stash:
         yield
         return
-    from .sweep.watchdog import Hang
-
     try:
         with item.stash[_sweep].sweep.watching():
             outcome = yield
-    except Hang as hang:  # The test may have caught it.
-        outcome.force_exception(hang)
+    except BaseException as error:  # The test's own exception is in `outcome`, and is not raised here.
+        outcome.force_exception(error)
 
 
 pytest_runtest_setup = pytest_runtest_teardown = pytest_runtest_call
@@ -402,6 +400,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     if errors := _take_internal_errors(item):
         advice = f"Internal errors in nodes: {len(errors)}. If they are intended, mark the test allow_internal_errors."
         _fail(report, "internal errors", "\n".join([*errors[:_ERRORS_SHOWN], advice]))
+    if _sweep in item.stash:
+        item.stash[_sweep].reports.append(report)
     if report.failed and (_sweep not in item.stash or item.stash[_sweep].wants_details):
         for each in used:
             with suppress(OperatorError):  # An exception here would end the whole run.

@@ -281,8 +281,8 @@ def render_fault_sweep(results: Iterable[tuple[str, int, list[float]]]) -> str:
     rows = [[label, str(runs), _spread(durations_s, ".1f")] for label, runs, durations_s in results]
     return f"""## Fault sweep
 
-The test sends three writes and two reads with the bundled client. It waits {fault_sweep.CLIENT_WAIT_MS} ms for whatever a
-fault withholds, which the times include. A client with longer timeouts adds those.
+The test sends three writes and two reads with the bundled client. It waits {fault_sweep.CLIENT_WAIT_MS} ms for
+whatever a fault withholds, which the times include. A client with longer timeouts adds those.
 
 {_table(["Sweep", "Runs", "Seconds"], rows)}
 """

@@ -19,7 +19,7 @@ from ...errors import OperatorError
 from ...local.processes import has_connection
 from .kinds import FAULTS, HANDSHAKE_FAULT, Condition, Hit
 from .link import Link, Request
-from .servers import Group, Servers
+from .servers import Group, Servers, Survey
 
 STEPS_MAX = 10_000
 """A recording ignores the requests after this many."""
@@ -94,7 +94,23 @@ class _Progress:
 @dataclass
 class _Recording:
     faults: list[str]
+    survey: Survey | None
     steps: list[Step] = field(default_factory=list)
+
+
+def _holds(condition: Condition, request: Request, servers: Servers) -> bool:
+    try:
+        return bool(condition(request, servers))
+    except OperatorError:  # The test has stopped or blocked a server.
+        return False
+
+
+def _list_faults(names: list[str], request: Request, survey: Survey) -> dict[str, bool]:
+    """Return `Step.faults`."""
+    holds = cache(lambda condition: _holds(condition, request, survey))
+    possible = [FAULTS[name] for name in names if Rule(name).selects(request) and holds(FAULTS[name].is_possible)]
+    survey.on_request(request)
+    return {fault.name: holds(fault.is_worthwhile) for fault in possible}
 
 
 class Injector:
@@ -162,8 +178,7 @@ class Injector:
 
     def reset(self) -> bool:
         """Forget everything, and return as `Servers.reset` does. Held requests never run."""
-        self._recording = None
-        self.update_links()
+        self.stop_recording()
         for rule_id, progress in [*self._rules.items()]:
             for request in [*progress.busy]:
                 if request.state != "finished":
@@ -182,14 +197,17 @@ class Injector:
 
     def start_recording(self, faults: list[str]) -> None:
         """Record the application's requests, and which of these faults are possible at each."""
-        self._recording = _Recording(faults)
+        self._recording = _Recording(faults, Survey(self._group) if faults else None)
         self.update_links()
 
-    def stop_recording(self) -> list[Step]:
+    def stop_recording(self) -> list[Step] | None:
+        """Return the recorded requests, or None if `reset` has ended the recording."""
         with self._changed:
             recording, self._recording = self._recording, None
         self.update_links()
-        return sorted(recording.steps, key=lambda step: step.time_ns) if recording else []
+        if recording is not None and recording.survey is not None:
+            recording.survey.close()
+        return recording.steps if recording else None
 
     # Requests
 
@@ -238,19 +256,8 @@ class Injector:
         recording, time_ns = self._recording, time.monotonic_ns()
         if recording is None or request.route == "forwarded" or len(recording.steps) >= STEPS_MAX:
             return
-        holds = cache(lambda condition: self._holds(condition, request))
-        faults = {
-            name: holds(FAULTS[name].is_worthwhile)
-            for name in recording.faults
-            if Rule(name).selects(request) and holds(FAULTS[name].is_possible)
-        }
+        faults = _list_faults(recording.faults, request, recording.survey) if recording.survey else {}
         recording.steps.append(Step(time_ns, request.command, str(request), request.is_handshake, faults))
-
-    def _holds(self, condition: Condition, request: Request) -> bool:
-        try:
-            return bool(condition(request, self._servers))
-        except OperatorError:  # The test has stopped or blocked a server.
-            return False
 
     def _select(self, request: Request) -> list[_Progress]:
         """Count a request, and return the rules that have reached their occurrence."""
@@ -262,7 +269,9 @@ class Injector:
 
     def _inject(self, progress: _Progress, request: Request) -> None:
         rule = progress.rule
-        if request.state != "stopped" or (rule.fault and not self._holds(FAULTS[rule.fault].is_possible, request)):
+        if request.state != "stopped" or (
+            rule.fault and not _holds(FAULTS[rule.fault].is_possible, request, self._servers)
+        ):
             return
         with self._changed:
             if not progress.wants_more:

@@ -180,7 +180,7 @@ def _needs_scripts(request: Request, servers: Servers) -> bool:
 
 @_fault("flush-scripts", "server", "the server lost its scripts", swept_if=_needs_scripts)
 def _flush_scripts(hit: Hit) -> None:
-    for server in hit.servers.group.list_servers():
+    for server in hit.servers.list_running():
         hit.servers.call(server, "SCRIPT", "FLUSH")
 
 
@@ -192,12 +192,12 @@ def _run_out_of_memory(hit: Hit) -> None:
 
 
 def _has_subscribers(request: Request, servers: Servers) -> bool:
-    return any(servers.list_clients(server, "P") for server in servers.group.list_servers())
+    return servers.has_subscribers()
 
 
 @_fault("drop-subscribers", "server", "the subscribers were disconnected", needs=_has_subscribers)
 def _drop_subscribers(hit: Hit) -> None:
-    for server in hit.servers.group.list_servers():
+    for server in hit.servers.list_running():
         hit.servers.disconnect(server, "P")
 
 

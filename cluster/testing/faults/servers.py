@@ -6,8 +6,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from itertools import product
 from typing import Any, Protocol
 
+from pyredis_cluster.client.core.slot_map import parse_fields
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import Argument
 
@@ -15,7 +17,7 @@ from ...admin.connections import Access, AdminConnection, command_text
 from ...admin.durability import allowing_data_loss
 from ...admin.membership import promote
 from ...admin.plan import Address
-from ...admin.sentinel import SERVICE_NAME, fail_over_group, parse_fields, read_group, wait_for_group
+from ...admin.sentinel import SERVICE_NAME, fail_over_group, read_group, wait_for_group
 from ...admin.topology import Member, read_member
 from ...admin.waiting import READY_TIMEOUT_S, wait_for
 from ...errors import NodeRefused, OperatorError
@@ -25,6 +27,8 @@ from .link import Request
 CLIENT_NAME = "pyredis-faults"
 """The nodes leave this client out of `commands_seen`."""
 _DOWN_AFTER_MS = 300
+_KEYS_MAX = 16
+"""Only this many keys of a request are candidates for expiry and eviction."""
 
 
 class Group(Protocol):
@@ -58,10 +62,13 @@ class Servers:
         with suppress(OperatorError):  # The caller checks the result.
             for reverse in reversed(reversals):
                 reverse()
+        self.close()
+        return bool(reversals)
+
+    def close(self) -> None:
         with self._lock:
             while self._connections:
                 self._connections.popitem()[1].close()
-        return bool(reversals)
 
     def call(self, address: Address, *args: Argument, database: int = 0) -> Any:
         with self._lock:
@@ -75,10 +82,13 @@ class Servers:
 
     def undo(self, address: Address, *args: Argument) -> None:
         """Run a command that ends a fault, unless the test has stopped that server."""
-        if address in self.group.list_servers():
+        if address in self.list_running():
             self.call(address, *args)
 
     # Finding out
+
+    def list_running(self) -> list[Address]:
+        return self.group.list_servers()
 
     def find_server(self, request: Request) -> Address:
         """Return the server on which a request will run, or that of its first key."""
@@ -98,12 +108,12 @@ class Servers:
         raise OperatorError(f"slot {slot} has no owner")
 
     def list_primaries(self) -> list[Address]:
-        return [each for each in self.group.list_servers() if self.call(each, "ROLE")[0] == b"master"]
+        return [each for each in self.list_running() if self.call(each, "ROLE")[0] == b"master"]
 
     def list_replicas(self, primary: Address) -> list[Address]:
         role = self.call(primary, "ROLE")
         ports = [int(port) for _, port, _ in role[2]] if role[0] == b"master" else []
-        return [each for each in self.group.list_servers() if each.port in ports] if ports else []
+        return [each for each in self.list_running() if each.port in ports] if ports else []
 
     def read_setting(self, address: Address, name: str) -> str:
         return str(self.call(address, "CONFIG", "GET", name)[1].decode())
@@ -112,7 +122,7 @@ class Servers:
         """Return the TTL, or -1, of each key of a request that exists on its primary."""
         ttls_ms: dict[bytes, int] = {}
         primary = self.find_primary(request)
-        for key in dict.fromkeys(request.keys):
+        for key in request.keys[:_KEYS_MAX]:
             with suppress(NodeRefused):  # It is on another shard.
                 if (ttl_ms := self.call(primary, "PTTL", key, database=request.database)) != -2:
                     ttls_ms[key] = ttl_ms
@@ -123,6 +133,9 @@ class Servers:
         lines = self.call(address, "CLIENT", "LIST").decode(errors="replace").splitlines()
         clients = (dict(field.partition("=")[::2] for field in line.split()) for line in lines)
         return [c["id"] for c in clients if {*c["flags"]} & {*flags} and not c["name"].startswith("sentinel-")]
+
+    def has_subscribers(self) -> bool:
+        return any(self.list_clients(each, "P") for each in self.list_running())
 
     # Connections
 
@@ -175,7 +188,7 @@ class Servers:
             self._promote(successor := self.list_replicas(primary)[0], primary)
             self._reversals.append(partial(self._promote, primary, successor))
         else:
-            everyone = [*self.group.list_servers(), *self.group.list_sentinels()]
+            everyone = [*self.list_running(), *self.group.list_sentinels()]
             fail_over_group(everyone, self.group.access)
             wait_for_group(everyone, self.group.access)
 
@@ -188,7 +201,7 @@ class Servers:
             yield
             return
         sentinels = self.group.list_sentinels()
-        others = [each for each in (*self.group.list_servers(), *sentinels) if each != primary]
+        others = [each for each in (*self.list_running(), *sentinels) if each != primary]
         with ExitStack() as undo:
             for sentinel in sentinels:
                 usual_ms = parse_fields(self.call(sentinel, "SENTINEL", "MASTER", SERVICE_NAME))[
@@ -213,7 +226,7 @@ class Servers:
 
     def _wait_for_owner(self, slot: int, owner: Address) -> None:
         def find_unaware() -> str | None:
-            unaware = [each for each in self.group.list_servers() if self._find_owner(slot, each) != owner]
+            unaware = [each for each in self.list_running() if self._find_owner(slot, each) != owner]
             return f"{unaware[0]} does not know that {owner} has slot {slot}" if unaware else None
 
         wait_for(find_unaware, READY_TIMEOUT_S)
@@ -235,6 +248,7 @@ class Servers:
         with self._opening_slot(slot, owner, other) as (source, target):
             source.connection.call("SELECT", request.database)
             migrate(slot, request.keys[:1], request.database, source, target, replace=False)
+            source.connection.call("SELECT", 0)
             yield
 
         def move_back() -> None:
@@ -251,3 +265,34 @@ class Servers:
             yield source, target
             finish_slot(slot, source, target, [], False, lambda count: None)
         self._wait_for_owner(slot, other)
+
+
+class Survey(Servers):
+    """Answers from what the servers said at the start, except about keys.
+
+    A recording asks at each request which faults are possible. Asking every server each time could delay the request
+    until its client times out, and so change what is recorded.
+    """
+
+    def __init__(self, group: Group) -> None:
+        super().__init__(group)
+        self._running = group.list_servers()
+        self._replies: dict[tuple[object, ...], Any] = {}
+        questions = [("ROLE",), ("CONFIG", "GET", "cluster-durability"), ("CONFIG", "GET", "maxmemory-policy")]
+        self._has_subscribers = False
+        with suppress(OperatorError):
+            for address, args in product(self._running, questions):
+                self._replies[address, *args] = self.call(address, *args)
+            self._has_subscribers = super().has_subscribers()
+
+    def on_request(self, request: Request) -> None:
+        self._has_subscribers |= request.command in ("subscribe", "psubscribe", "ssubscribe")
+
+    def call(self, address: Address, *args: Argument, database: int = 0) -> Any:
+        return self._replies.get((address, *args)) or super().call(address, *args, database=database)
+
+    def list_running(self) -> list[Address]:
+        return self._running
+
+    def has_subscribers(self) -> bool:
+        return self._has_subscribers and super().has_subscribers()

@@ -93,11 +93,16 @@ class FaultBlock:
             raise AssertionError(
                 "No command reached the servers inside the fault block. Does the client use their URL?"
             )
-        if exc is None or not was_armed or not is_fault_error(exc, self._errors):
+        if exc is None or not was_armed:
             return False
-        if not self._hit and "Timeout" not in type(exc).__name__:  # A busy machine can time out before the fault.
+        is_timeout = "Timeout" in type(exc).__name__  # A busy machine can cause one before the fault.
+        return bool(self._hit or is_timeout) and self._accept(exc)
+
+    def _accept(self, error: BaseException) -> bool:
+        """Store an exception in `error` if the fault can explain it, and return whether it can."""
+        if self.fault is None or not is_fault_error(error, self._errors):
             return False
-        self.error = exc
+        self.error = error
         return True
 
     async def __aenter__(self) -> Self:
@@ -109,7 +114,9 @@ class FaultBlock:
         return self.__exit__(exc_type, exc, traceback)
 
     def _collect_steps(self, index: int, fixture: Lifecycle) -> None:
-        self._steps += [(index, step) for step in fixture._use_injector("stop_recording")]
+        if (steps := fixture._use_injector("stop_recording")) is None:
+            raise RuntimeError("`reset` removes all faults, so it cannot be called inside a fault block")
+        self._steps += [(index, step) for step in steps]
 
     def _end_fault(self) -> None:
         if (injection := self._injection) is not None:

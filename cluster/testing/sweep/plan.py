@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import threading
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
@@ -49,8 +50,8 @@ class SweepOptions:
             raise ValueError("`max_runs`, `timeout_s` and `hold_s` must be positive")
         groups = dict.fromkeys(fault.group for fault in FAULTS.values())
         for text in (*(self.faults or ()), *self.exclude):
-            name, colon, number = text.partition(":")
-            if text not in groups and (name not in FAULTS or (colon and not number.isdigit())):
+            name, colon, number = str(text).partition(":")
+            if str(text) not in groups and (name not in FAULTS or (colon and not number.isdigit())):
                 raise ValueError(f"there is no fault {text!r}: choose from {', '.join([*groups, *FAULTS])}")
 
     def _selects(self, trial: Trial, *, is_worthwhile: bool) -> bool:
@@ -131,12 +132,25 @@ class Sweep:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Raise `Hang` if the block takes too long, except in the first run."""
+        """After the first run, raise `Hang` if the block takes too long, and any exception that ends a thread."""
         if self._timeout_s is None:
             yield
             return
-        with limit_time(self._timeout_s, self._on_hang):
-            yield
+        failures: list[BaseException] = []
+
+        def on_thread_error(crash: threading.ExceptHookArgs) -> None:
+            error = crash.exc_value
+            if error is not None and not isinstance(error, SystemExit) and not self.block._accept(error):
+                failures.append(error)
+
+        usual_hook, threading.excepthook = threading.excepthook, on_thread_error
+        try:
+            with limit_time(self._timeout_s, self._on_hang):
+                yield
+        finally:
+            threading.excepthook = usual_hook
+        if failures:
+            raise failures[0]
 
     def _on_hang(self) -> None:
         self.result.skipped += [str(each) for each in self._waiting if each.rule.fault == self.block.fault]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -18,7 +19,7 @@ def read_options(item: pytest.Item) -> SweepOptions:
     """Combine a test's markers and the command line. Raise ValueError or TypeError if they are invalid."""
     options = SweepOptions()
     for marker in reversed([*item.iter_markers("redis_faults")]):
-        options = replace(options, **({"faults": marker.args} if marker.args else {}), **marker.kwargs)
+        options = replace(replace(options, faults=marker.args or options.faults), **marker.kwargs)
     if named := [name for text in item.config.getoption("redis_fault") for name in text.split(",")]:
         options = replace(options, faults=named)
     if (max_runs := item.config.getoption("redis_fault_runs")) is not None:
@@ -40,6 +41,8 @@ class ItemSweep:
         self, item: pytest.Function, find_fixtures: Callable[[], Sequence[Lifecycle]], before_rerun: Callable[[], None]
     ) -> None:
         self.sweep = Sweep(read_options(item), find_fixtures)
+        self.reports: list[pytest.TestReport] = []
+        """All reports of the current run, including those of subtests."""
         self._item = item
         self._function = item.obj
         self._before_rerun = before_rerun
@@ -54,7 +57,7 @@ class ItemSweep:
     def run(self, next_item: pytest.Item | None) -> list[pytest.TestReport]:
         """Do all the runs, and return the reports of the test's setup, call and teardown."""
         shown = self._set_up_and_call()
-        if shown[-1].skipped or _has_failed(shown[-1]) or not self._plan(shown[-1]):
+        if shown[-1].skipped or self._find_failure() or not self._plan(shown[-1]):
             return [*shown, self._tear_down(next_item)]
         first_teardown = self._tear_down(self._item.parent)
         duration_s = shown[-1].duration
@@ -77,6 +80,7 @@ class ItemSweep:
     def _rerun(self, next_item: pytest.Item | None) -> list[pytest.TestReport]:
         item = self._item
         self._before_rerun()
+        self.reports.clear()
         item._report_sections.clear()
         if item.cls is None:
             item.obj = self._function  # pytest-trio has replaced it.
@@ -84,12 +88,15 @@ class ItemSweep:
             vars(item).pop("_instance", None)
             item._obj = None
         reports = self._set_up_and_call()
-        is_last = self.sweep.may_be_last_run and not (self.sweep.block.fault and _has_failed(reports[-1]))
+        is_last = self.sweep.may_be_last_run and not (self.sweep.block.fault and self._find_failure())
         reports.append(self._tear_down(next_item if is_last else item.parent))
-        failure = next(filter(_has_failed, reports), None)
+        failure = self._find_failure()
         self._first_failure = self._first_failure or failure
         self.sweep.end_run(has_failed=failure is not None)
         return reports
+
+    def _find_failure(self) -> pytest.TestReport | None:
+        return next(filter(_has_failed, self.reports), None)
 
     def _set_up_and_call(self) -> list[pytest.TestReport]:
         if not self._item._request:
@@ -106,7 +113,8 @@ class ItemSweep:
             item._request, item.funcargs = False, None
 
     def _describe_findings(self, report: pytest.TestReport) -> pytest.TestReport:
-        command = f"pytest {shlex.quote(self._item.config.cwd_relative_nodeid(self._item.nodeid))} --redis-fault"
+        path = os.path.relpath(self._item.path, self._item.config.invocation_params.dir)
+        command = f"pytest {shlex.quote(path + '::' + self._item.nodeid.partition('::')[2])} --redis-fault"
         crash = None if self._is_replay else getattr(report.longrepr, "reprcrash", None)
         failure = f"{crash.path}:{crash.lineno}: {crash.message}" if crash else report.longreprtext
         report.longrepr = self.sweep.describe_findings(lambda run: f"{command} {run}", failure)

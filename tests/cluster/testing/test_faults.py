@@ -125,7 +125,8 @@ def test_a_held_command_stalls_only_its_own_connection(site: Site, fault: str, e
         assert ask(site.connect(), "INCRBY a 10") == [10 + early]
         assert not held.can_read(0)
     if fault == "silence":
-        pytest.raises(redis.ConnectionError, held.read_response)
+        with pytest.raises(redis.ConnectionError):
+            held.read_response()
     else:
         assert [held.read_response(), held.read_response()] == [1 if early else 11, b"PONG"]
 
@@ -143,7 +144,8 @@ def test_a_blocked_pop_loses_its_reply_when_it_is_served(site: Site) -> None:
         send(waiter := site.connect(), "BLPOP a 0")
         wait_until(lambda: b"blocked_clients:1" in site.primary.call("INFO", "clients"), "BLPOP has blocked")
         site.primary.call("RPUSH", "a", "job")
-        pytest.raises(redis.ConnectionError, waiter.read_response)
+        with pytest.raises(redis.ConnectionError):
+            waiter.read_response()
     assert site.primary.call("LLEN", "a") == 0
 
 
@@ -173,13 +175,14 @@ def test_faults_change_the_server_before_the_command(site: Site) -> None:
     ]:
         with site.servers.inject(fault):
             assert ask(client, *lines) == replies
-    pytest.raises(redis.ConnectionError, subscriber.read_response)
+    with pytest.raises(redis.ConnectionError):
+        subscriber.read_response()
     assert not [words for words in site.servers.commands_seen if words[0] == "PTTL" or "FLUSH" in words]
 
 
 def test_a_cut_handshake_hides_the_password(site: Site) -> None:
-    with site.servers.inject("cut-handshake") as injection:
-        pytest.raises(redis.ConnectionError, site.connect)
+    with site.servers.inject("cut-handshake") as injection, pytest.raises(redis.ConnectionError):
+        site.connect()
     assert "secret" not in injection.hits[0]
 
 
@@ -198,7 +201,8 @@ def test_a_failover_keeps_or_loses_exactly_the_last_write(site: Site, fault: str
         replies = ask(client, "INCR a", "INCR a")
     if site.topology == "node" or (site.topology, fault) == ("sync-tls", "lossy-failover"):
         assert (replies, injection.hits) == ([1, 2], [])
-        pytest.raises(AssertionError, site.servers.assert_failures_used)
+        with pytest.raises(AssertionError):
+            site.servers.assert_failures_used()
     else:
         assert (replies, site.read()) == ([1, reply], kept)
         assert site.primary is not old
@@ -221,6 +225,9 @@ def test_a_slot_moves_with_its_keys(site: Site, fault: str, error: str) -> None:
     old, client = site.primary, site.connect()
     with site.servers.inject(fault, "GET"):
         replies = ask(client, "INCR a", "GET a")
+    if site.topology == "gateway":
+        with site.servers.inject(fault, "GET"):
+            assert ask(client, "SELECT 1", "INCR b", "GET c", "GET b") == [b"OK", 1, None, b"1"]
     assert replies == [1, getattr(redis.exceptions, error) if site.topology in ("cluster", "sync-tls") else b"1"]
     assert (site.read(), site.primary is not old) == (1, isinstance(site.servers, LocalCluster))
     site.servers.reset()
@@ -255,7 +262,8 @@ def test_fail_next_aborts_a_transaction_and_takes_subcommands(redis_node: LocalN
     with suppress(redis.exceptions.OutOfMemoryError):
         redis_client.pipeline().set("a", 1).get("a").execute()
     assert redis_client.get("a") is None
-    pytest.raises(redis.ResponseError, redis_client.client_id)
+    with pytest.raises(redis.ResponseError):
+        redis_client.client_id()
 
 
 def test_a_fault_outlives_a_restart(redis_node: LocalNode, redis_client: redis.Redis) -> None:

@@ -53,6 +53,20 @@ def test_a_hang_is_a_finding_and_ends_its_fault(redis_node: LocalNode) -> None:
     thread.join()
 
 
+def test_an_exception_in_a_thread_is_a_finding(redis_node: LocalNode, redis_client: redis.Redis) -> None:
+    def count() -> None:
+        assert redis_client.incr("n") == 1
+
+    def spawn(faults: FaultBlock) -> None:
+        with faults:
+            (thread := threading.Thread(target=count)).start()
+            thread.join()
+
+    with pytest.raises(SweepFailed) as caught:
+        sweep_faults(spawn, redis_node, faults=["lose-reply", "out-of-memory"])
+    assert caught.value.result.failed == ["lose-reply:1"]
+
+
 def test_blocks_and_servers_share_one_numbering(redis_node: LocalNode) -> None:
     lost = []
 
@@ -78,7 +92,8 @@ def test_a_child_process_gets_faults(redis_node: LocalNode) -> None:
         assert (faults.error is None) == (faults.fault is None)
 
     sweep_faults(spawn, redis_node, faults=["lose-reply"], errors=[subprocess.CalledProcessError])
-    pytest.raises(SweepFailed, sweep_faults, spawn, redis_node, faults=["lose-reply"])
+    with pytest.raises(SweepFailed):
+        sweep_faults(spawn, redis_node, faults=["lose-reply"])
 
 
 def test_capped_and_missed_runs_are_reported(redis_node: LocalNode, redis_client: redis.Redis) -> None:
@@ -114,10 +129,12 @@ def test_only_errors_that_a_fault_explains_are_suppressed(error: Exception, is_s
 
 
 @pytest.mark.parametrize(
-    "options", [{"faults": ["typo"]}, {"exclude": ["timing:1"]}, {"faults": "evict"}, {"max_runs": 0}]
+    "options",
+    [{"faults": ["typo"]}, {"faults": [["evict"]]}, {"exclude": ["timing:1"]}, {"faults": "evict"}, {"max_runs": 0}],
 )
 def test_invalid_options_are_rejected(options: dict[str, object]) -> None:
-    pytest.raises(ValueError, SweepOptions, **options)
+    with pytest.raises(ValueError):
+        SweepOptions(**options)
 
 
 TESTS = """
