@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from pyredis_cluster.client.core import operations
 from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.core.transactions import TransactionState
-from pyredis_cluster.client.protocol.errors import ClientError, ResponseError, TransportError
+from pyredis_cluster.client.protocol.errors import ClientError, MovedError, ResponseError, TransportError
 from pyredis_cluster.client.protocol.resp import Argument, to_args
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -146,6 +146,8 @@ class DirectClient:
             for index, reply in zip(indexes, replies, strict=True):
                 responses[index] = Response(reply, address.port)
                 self._is_stale |= isinstance(reply, TransportError) or is_rejection(reply)
+                if isinstance(reply, MovedError):  # On a slow network, a fragmented slot map may never arrive in time.
+                    self._ranges.insert(0, (reply.slot, reply.slot, Address(reply.host or address.host, reply.port)))
         return [responses[index] for index in range(len(pipeline))]
 
     def _owner(self, slot: int) -> Address:
