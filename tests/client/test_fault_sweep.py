@@ -117,7 +117,7 @@ def sweep(servers: Any, scenario: Scenario, kind: str, **options: Any) -> None:
             finally:
                 await resolve(client.aclose() if kind == "trio" else client.close())
 
-    print(sweep_faults(lambda faults: trio.run(run, faults), servers, hold_s=0.3, **options))
+    assert sweep_faults(lambda faults: trio.run(run, faults), servers, hold_s=0.3, **options).tried
 
 
 @pytest.mark.parametrize(("scenario", "kind"), CASES)

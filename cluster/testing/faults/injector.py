@@ -294,6 +294,8 @@ class Injector:
                 progress.hits.remove(request)
         except Exception as error:
             progress.failure = error
+        if progress.released.is_set():
+            request.finish()  # before `release` returns
         with self._changed:
             progress.in_place.set()
             progress.busy.remove(request)

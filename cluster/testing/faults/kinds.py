@@ -16,6 +16,7 @@ from .servers import Servers
 _POLL_FIRST_S = 0.0005
 _POLL_MAX_S = 0.01
 _UNUSED_PORT = 1
+_CENTURY_MS = 100 * 365 * 86_400_000
 
 
 @dataclass(frozen=True)
@@ -50,12 +51,16 @@ class Hit:
     def run(self, error: tuple[str, str] | None = None) -> Status | None:
         """Run the command and withhold its reply. Return None if the connection or the fault ends before it does."""
         self.request.start(error)
-        return self.wait_until(lambda status: status.has_ended, inf)
+        return self.wait_until(lambda status: status.has_ended)
+
+    def wait_for_release(self, timeout_s: float = inf) -> None:
+        self.on_holding()
+        self.released.wait(min(timeout_s, threading.TIMEOUT_MAX))
 
     def hold(self, before: Status | None) -> None:
-        self.on_holding()
+        """Keep the connection stalled. `before` is its status when the request arrived."""
         if not self.yields_to_client:
-            self.released.wait(min(self.hold_s, threading.TIMEOUT_MAX))
+            self.wait_for_release(self.hold_s)
         elif before is not None:
             self.wait_until(lambda status: status.input_bytes > before.input_bytes, self.hold_s)
 
@@ -151,8 +156,7 @@ _fault(HANDSHAKE_FAULT, "connection", "the connection closed")(_cut_reply)
 @_fault("silence", "connection", "the command ran but its reply never came")
 def _go_silent(hit: Hit) -> None:
     if hit.run():
-        hit.on_holding()
-        hit.released.wait()
+        hit.wait_for_release()
         hit.request.close()
 
 
@@ -162,6 +166,11 @@ def _go_silent(hit: Hit) -> None:
 @_fault("hold-request", "timing", "the request arrived late")
 def _hold_request(hit: Hit) -> None:
     hit.hold(hit.request.read_status())
+
+
+@_fault("stray-request", "timing", "the request arrived only after the block", swept_if=lambda *_: False)
+def _let_request_stray(hit: Hit) -> None:
+    hit.wait_for_release()
 
 
 @_fault("hold-reply", "timing", "the reply arrived late")
@@ -202,7 +211,7 @@ def _drop_subscribers(hit: Hit) -> None:
 
 
 def _list_ttls_ms(request: Request, servers: Servers) -> list[int]:
-    return [ttl_ms for ttl_ms in servers.read_ttls_ms(request).values() if ttl_ms >= 0]
+    return [ttl_ms for ttl_ms in servers.read_ttls_ms(request).values() if 0 <= ttl_ms < _CENTURY_MS]
 
 
 @_fault("expire", "data-loss", "the key expired", needs=_list_ttls_ms)
@@ -246,8 +255,7 @@ def _replicates_later(request: Request, servers: Servers) -> bool:
 def _pause_replication(hit: Hit) -> None:
     replicas = hit.servers.pause_replicas(hit.servers.find_server(hit.request))
     hit.request.finish()
-    hit.on_holding()
-    hit.released.wait(min(hit.hold_s, threading.TIMEOUT_MAX))
+    hit.wait_for_release(hit.hold_s)
     hit.servers.resume_replicas(replicas)
 
 
@@ -311,5 +319,4 @@ def _move_slot(hit: Hit) -> None:
 def _half_move_slot(hit: Hit) -> None:
     with hit.servers.moving_slot(hit.request):
         hit.request.finish()
-        hit.on_holding()
-        hit.released.wait(min(hit.hold_s, threading.TIMEOUT_MAX))
+        hit.wait_for_release(hit.hold_s)

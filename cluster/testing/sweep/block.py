@@ -100,7 +100,7 @@ class FaultBlock:
 
     def _accept(self, error: BaseException) -> bool:
         """Store an exception in `error` if the fault can explain it, and return whether it can."""
-        if self.fault is None or not is_fault_error(error, self._errors):
+        if self.fault is None or not is_fault_error(error, self.fault, self._errors):
             return False
         self.error = error
         return True

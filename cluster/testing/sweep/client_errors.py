@@ -1,31 +1,43 @@
-"""Recognize the exceptions with which a Redis client reports a fault, without importing any client."""
+"""Recognize the exceptions with which a Redis client reports a fault, without importing any client.
+
+The patterns match the names of an exception's classes, or its text where clients have no class for it.
+"""
 
 from __future__ import annotations
 
 import re
 
-_CLIENT_PACKAGES = ("aioredis", "coredis", "glide", "glide_shared", "pyredis_cluster.client", "redis", "valkey")
-_TRIO_ERRORS = frozenset({"trio.BrokenResourceError", "trio.TooSlowError"})
-_MISTAKES = frozenset({"ClusterCrossSlotError", "DataError", "NoPermissionError", "WrongTypeError"})
-"""The classes for commands that could not have worked without the fault either."""
-_ERROR_REPLIES = frozenset({"ReplyError", "RequestError", "ResponseError"})
-"""The classes for any error reply that has no class of its own."""
-_FAULT_CODES = re.compile(
-    r"\b(ASK|CLUSTERDOWN|EXECABORT|LOADING|MASTERDOWN|MOVED|NOREPLICAS|NOSCRIPT|OOM|READONLY|TRYAGAIN|UNBLOCKED)"
-    r"(Error)?\b|replica instances|non local key|cluster is down|slot migration",
-    re.IGNORECASE,
+from ..faults.kinds import FAULTS
+
+_CLIENT_MODULE = re.compile(r"(aioredis|coredis|glide\w*|pyredis_cluster\.client|redis|trio|valkey)(\.|$)")
+_LOST_OR_LATE = (
+    "(Connection|Timeout|Closing|BrokenResource|TooSlow|Unavailable|Cluster|SlotNotCovered|TryAgain|Watch)Error"
+    "|Cluster cannot be connected|LockNotOwnedError|Unable to acquire lock"
 )
+"""Any fault can delay a request. A lock whose command was resent competes with itself."""
+_POOL_EXHAUSTED = re.compile("MaxConnectionsError|PoolExhaustedError|Too many connections|No connection available")
+"""These are connection errors too, but are how a leaked connection shows."""
+_NO_SCRIPT = "NoScriptError|NOSCRIPT"
+_WRONG_NODE = (
+    f"{_NO_SCRIPT}|(Ask|ClusterDown|ExecAbort|MasterDown|Moved|ReadOnly)Error"
+    "|ASK|CLUSTERDOWN|EXECABORT|LOADING|MASTERDOWN|MOVED|NOREPLICAS|READONLY|TRYAGAIN|UNBLOCKED"
+    "|replica instances|read.?only replica|non local key|cluster is down|slot migration"
+)
+_REJECTIONS = {
+    "flush-scripts": _NO_SCRIPT,
+    "out-of-memory": "OutOfMemoryError|OOM|ExecAbortError|EXECABORT",
+    "lossy-failover": _WRONG_NODE,
+    **{name: _WRONG_NODE for name, fault in FAULTS.items() if fault.group == "topology"},
+}
 
 
-def is_fault_error(error: BaseException, extra: tuple[type[BaseException], ...]) -> bool:
-    """Return whether an exception, or each one of a group, can be a client's report of a fault, or is an `extra`."""
+def is_fault_error(error: BaseException, fault: str, extra: tuple[type[BaseException], ...]) -> bool:
+    """Return whether an exception, or each one of a group, is how a client may report a fault, or is an `extra`."""
     if isinstance(error, (ConnectionError, TimeoutError, *extra)):
         return True
     if isinstance(error, BaseExceptionGroup):
-        return all(is_fault_error(each, extra) for each in error.exceptions)
-    for cls in type(error).__mro__:
-        if any(f"{cls.__module__}.".startswith(f"{package}.") for package in _CLIENT_PACKAGES):
-            if cls.__name__ in _ERROR_REPLIES:
-                return _FAULT_CODES.search(str(error)) is not None
-            return cls.__name__ not in _MISTAKES
-    return f"{type(error).__module__}.{type(error).__name__}" in _TRIO_ERRORS
+        return all(is_fault_error(each, fault, extra) for each in error.exceptions)
+    names = [cls.__name__ for cls in type(error).__mro__ if _CLIENT_MODULE.match(cls.__module__)]
+    if not names or _POOL_EXHAUSTED.search(text := " ".join([*names, str(error)])):
+        return False
+    return any(re.search(rf"\b({pattern})\b", text) for pattern in (_LOST_OR_LATE, _REJECTIONS.get(fault)) if pattern)

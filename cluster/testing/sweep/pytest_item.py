@@ -37,6 +37,8 @@ def _has_failed(report: pytest.TestReport) -> bool:
 class ItemSweep:
     """Replaces pytest's protocol for one test. `before_rerun` is called between two runs."""
 
+    _teardown: pytest.TestReport
+
     def __init__(
         self, item: pytest.Function, find_fixtures: Callable[[], Sequence[Lifecycle]], before_rerun: Callable[[], None]
     ) -> None:
@@ -59,14 +61,15 @@ class ItemSweep:
         shown = self._set_up_and_call()
         if shown[-1].skipped or self._find_failure() or not self._plan(shown[-1]):
             return [*shown, self._tear_down(next_item)]
-        first_teardown = self._tear_down(self._item.parent)
+        self._teardown = self._tear_down(self._item.parent)
         duration_s = shown[-1].duration
         while not self.sweep.is_done:
-            duration_s += sum(report.duration for report in self._rerun(next_item))
+            self._rerun(next_item)
+            duration_s += sum(report.duration for report in self.reports)
         call = shown[-1] if self._first_failure is None else self._describe_findings(self._first_failure)
         call.when, call.duration = "call", duration_s
         call.user_properties.append(("redis_faults", str(self.sweep.result)))
-        return [shown[0], call, first_teardown]
+        return [shown[0], call, self._teardown]
 
     def _plan(self, call: pytest.TestReport) -> bool:
         try:
@@ -77,7 +80,7 @@ class ItemSweep:
             return False
         return True
 
-    def _rerun(self, next_item: pytest.Item | None) -> list[pytest.TestReport]:
+    def _rerun(self, next_item: pytest.Item | None) -> None:
         item = self._item
         self._before_rerun()
         self.reports.clear()
@@ -87,13 +90,16 @@ class ItemSweep:
         else:
             vars(item).pop("_instance", None)
             item._obj = None
-        reports = self._set_up_and_call()
-        is_last = self.sweep.may_be_last_run and not (self.sweep.block.fault and self._find_failure())
-        reports.append(self._tear_down(next_item if is_last else item.parent))
+        self._set_up_and_call()
         failure = self._find_failure()
+        if self.sweep.may_be_last_run and not (self.sweep.block.fault and failure):
+            teardown = self._tear_down(next_item)  # This ends wider fixtures too, whose errors are no findings.
+            self._teardown = teardown if self._teardown.passed else self._teardown
+        else:
+            self._tear_down(item.parent)
+            failure = self._find_failure()
         self._first_failure = self._first_failure or failure
         self.sweep.end_run(has_failed=failure is not None)
-        return reports
 
     def _find_failure(self) -> pytest.TestReport | None:
         return next(filter(_has_failed, self.reports), None)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import _thread
 import signal
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from types import FrameType
 
 _SIGNAL = signal.SIGVTALRM
 """pytest-timeout and job queues use SIGALRM."""
@@ -20,13 +22,18 @@ class Hang(BaseException):
 @contextmanager
 def limit_time(timeout_s: float, unblock: Callable[[], object]) -> Iterator[None]:
     """Raise `Hang` if the block takes too long. Only the main thread can be interrupted, so also call `unblock`."""
+    __tracebackhide__ = True
     hang = Hang(f"the test was still running after {timeout_s:g} s")
     is_main = threading.current_thread() is threading.main_thread()
     running, watching = _thread.allocate_lock(), _thread.allocate_lock()  # They ignore a mocked clock.
     has_expired = False
 
-    def interrupt(*_: object) -> None:
-        if running.locked():
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        __tracebackhide__ = True
+        if frame is not None and frame.f_globals.get("__name__", "").startswith("trio._core."):
+            # An exception in Trio's loop would abandon its tasks. One in a callback cancels them first.
+            sys.modules["trio"].lowlevel.current_trio_token().run_sync_soon(interrupt, number, None)
+        elif running.locked():
             raise hang
 
     def watch(thread_id: int) -> None:
@@ -49,6 +56,8 @@ def limit_time(timeout_s: float, unblock: Callable[[], object]) -> Iterator[None
         _thread.start_new_thread(watch, (_thread.get_ident(),))
         cleanup.callback(watching.acquire)
         cleanup.callback(running.release)
-        yield
-    if has_expired:
-        raise hang
+        try:
+            yield
+        finally:
+            if has_expired:  # The block may have caught or replaced the exception.
+                raise hang

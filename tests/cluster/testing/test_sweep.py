@@ -67,6 +67,17 @@ def test_an_exception_in_a_thread_is_a_finding(redis_node: LocalNode, redis_clie
     assert caught.value.result.failed == ["lose-reply:1"]
 
 
+def test_a_stray_request_overwrites_a_later_write(redis_node: LocalNode) -> None:
+    def overwrite(faults: FaultBlock) -> None:
+        with redis.Redis(redis_node.host, redis_node.port, socket_timeout=0.5) as client:
+            with faults:
+                client.set("a", 1), client.set("a", 2)
+            assert client.get("a") == b"2"
+
+    with pytest.raises(SweepFailed, match="only after the block"):
+        sweep_faults(overwrite, redis_node, faults=["stray-request:1"])
+
+
 def test_blocks_and_servers_share_one_numbering(redis_node: LocalNode) -> None:
     lost = []
 
@@ -121,11 +132,14 @@ def test_capped_and_missed_runs_are_reported(redis_node: LocalNode, redis_client
         (ExceptionGroup("", [TimeoutError(), KeyError()]), False),
         (redis.ResponseError("WRONGTYPE Operation against a key"), False),
         (redis.DataError("Invalid input of type: 'NoneType'"), False),
-        (AssertionError(), False),
+        (redis.exceptions.OutOfMemoryError(), False),
+        (redis.exceptions.MaxConnectionsError(), False),
+        (redis.exceptions.LockError("Cannot release an unlocked lock"), False),
+        (AssertionError("ConnectionError"), False),
     ],
 )
 def test_only_errors_that_a_fault_explains_are_suppressed(error: Exception, is_suppressed: bool) -> None:
-    assert is_fault_error(error, ()) == is_suppressed
+    assert is_fault_error(error, "failover", ()) == is_suppressed
 
 
 @pytest.mark.parametrize(
@@ -138,7 +152,7 @@ def test_invalid_options_are_rejected(options: dict[str, object]) -> None:
 
 
 TESTS = """
-import asyncio, time
+import asyncio, trio
 import pytest
 from pyredis_cluster import TrioClusterClient
 
@@ -179,6 +193,12 @@ async def test_hang(async_redis_client, redis_faults):
         await async_redis_client.get("a")
     await asyncio.sleep(1000 * bool(redis_faults.error))
 
+@pytest.mark.redis_faults("lose-reply", timeout_s=1)
+@pytest.mark.trio
+async def test_hang_under_trio(redis_client, redis_faults):
+    with redis_faults:
+        await trio.sleep(1000 * (redis_client.incr("n") - 1))
+
 def test_no_block(redis_node, redis_faults):
     pass
 
@@ -203,7 +223,7 @@ def test_pytest_repeats_a_test_and_reports_it_once(tmp_path: Path, arguments: tu
     output = run(tmp_path, *arguments).stdout
     replay = "test_limits.py::test_limit --redis-fault unreachable:2"
     for text in (
-        "3 failed, 3 passed, 1 xfailed, 1 error in",
+        "4 failed, 3 passed, 1 xfailed, 1 error in",
         f"Failed when the server became unreachable at command 2 of 2: EXPIRE hits:ada 60\nReplay: pytest {replay}\n",
         "test_trio: Tried 2 faults at 1 command.",
         "still running after",
