@@ -54,8 +54,8 @@ CALL_PATHS: dict[str, tuple[str, Callable[..., object]]] = {
         lambda _, tail, data, offset, database, args: args == [b"EXEC"] and tail.size_bytes,
     ),
     "write paused by a handoff": (
-        "execution.blocking:Blocking._block_for_pause",
-        lambda node, *_: _is_exporting(node, JobState.PAUSED, JobState.HANDOFF),
+        "execution.blocking:Blocking._enter",
+        lambda node, *args: args[-1].kind == "pause" and _is_exporting(node, JobState.PAUSED, JobState.HANDOFF),
     ),
     "blocked client released by a failover": (
         "execution.blocking:Blocking.complete",
