@@ -42,7 +42,8 @@ from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
 
 SECTIONS = (
-    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients", "fault-sweep"),
+    *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
+    *("light-load", "fault-sweep"),
     *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
@@ -126,6 +127,8 @@ def _run_sections(
     if "production" in sections and (names := select(PRODUCTION_WORKLOADS)):
         results = {name: measure_workload(programs, WORKLOADS[name], rounds, production=True) for name in names}
         yield report.render_production(results, measure_idle(programs))
+    if "light-load" in sections:
+        yield report.render_light_load(measure_clients(programs, ["1 thread"], ["redis-py"], rounds=rounds)["1 thread"])
     if "latency" in sections and (names := select(PRODUCTION_WORKLOADS)):
         yield report.render_latency(
             {name: measure_latency(programs, report.REDIS, WORKLOADS[name], rounds) for name in names}

@@ -392,6 +392,18 @@ Not included in either section: a node loads the libraries on first use, which t
 """
 
 
+def render_light_load(results: Results) -> str:
+    cpu_us = {server: [sample.servers_us for sample in samples] for (_, server), samples in results.items()}
+    rows = [[name, f"{median(cpu_us[name]):.0f}", _spread(_ratios(cpu_us, name), ".2f", _TIMES)] for name in cpu_us]
+    return f"""## CPU under light load
+
+One redis-py thread sends GET and SET to {SHARDS} shards, so that each command wakes a node.
+This section ran with Python {platform.python_version()} on {_describe_machine()}.
+
+{_table(["Servers", "CPU per command, µs", "Ratio to Redis"], rows)}
+"""
+
+
 def render_clients(results: Mapping[str, Results]) -> str:
     summary, rows = [], []
     for label, measured in results.items():
