@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import threading
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
@@ -15,7 +14,7 @@ from ..faults.injector import Rule, Step
 from ..faults.kinds import FAULTS
 from ..group import Lifecycle
 from .block import FaultBlock, Trial
-from .watchdog import limit_time
+from .watchdog import limit_time, reraise_thread_errors
 
 _NAMES_SHOWN_MAX = 12
 
@@ -136,21 +135,8 @@ class Sweep:
         if self._timeout_s is None:
             yield
             return
-        failures: list[BaseException] = []
-
-        def on_thread_error(crash: threading.ExceptHookArgs) -> None:
-            error = crash.exc_value
-            if error is not None and not isinstance(error, SystemExit) and not self.block._accept(error):
-                failures.append(error)
-
-        usual_hook, threading.excepthook = threading.excepthook, on_thread_error
-        try:
-            with limit_time(self._timeout_s, self._on_hang):
-                yield
-        finally:
-            threading.excepthook = usual_hook
-        if failures:
-            raise failures[0]
+        with reraise_thread_errors(self.block._accept), limit_time(self._timeout_s, self._on_hang):
+            yield
 
     def _on_hang(self) -> None:
         self.result.skipped += [str(each) for each in self._waiting if each.rule.fault == self.block.fault]
@@ -193,11 +179,6 @@ class Sweep:
                 trial = Trial(rule, fixture, numbers[step.is_handshake], totals[step.is_handshake])
                 if self._options._selects(trial, is_worthwhile=is_worthwhile):
                     yield trial
-
-    @property
-    def may_be_last_run(self) -> bool:
-        """Whether the sweep is done if the current run passes."""
-        return not self._waiting and not (self._findings and self.block.fault)
 
     def end_run(self, *, has_failed: bool) -> None:
         """Record the outcome of any run but the first."""

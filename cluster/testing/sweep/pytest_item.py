@@ -37,8 +37,6 @@ def _has_failed(report: pytest.TestReport) -> bool:
 class ItemSweep:
     """Replaces pytest's protocol for one test. `before_rerun` is called between two runs."""
 
-    _teardown: pytest.TestReport
-
     def __init__(
         self, item: pytest.Function, find_fixtures: Callable[[], Sequence[Lifecycle]], before_rerun: Callable[[], None]
     ) -> None:
@@ -61,15 +59,17 @@ class ItemSweep:
         shown = self._set_up_and_call()
         if shown[-1].skipped or self._find_failure() or not self._plan(shown[-1]):
             return [*shown, self._tear_down(next_item)]
-        self._teardown = self._tear_down(self._item.parent)
+        teardown = self._tear_down(self._item.parent)
         duration_s = shown[-1].duration
-        while not self.sweep.is_done:
-            self._rerun(next_item)
+        while teardown.passed and not self.sweep.is_done:
+            self._rerun()
             duration_s += sum(report.duration for report in self.reports)
         call = shown[-1] if self._first_failure is None else self._describe_findings(self._first_failure)
         call.when, call.duration = "call", duration_s
         call.user_properties.append(("redis_faults", str(self.sweep.result)))
-        return [shown[0], call, self._teardown]
+        # Only now do the fixtures of the class, the module or the session end, so that their errors are no findings.
+        wider = pytest.CallInfo.from_call(lambda: self._item.session._setupstate.teardown_exact(next_item), "teardown")
+        return [shown[0], call, pytest.TestReport.from_item_and_call(self._item, wider) if wider.excinfo else teardown]
 
     def _plan(self, call: pytest.TestReport) -> bool:
         try:
@@ -80,7 +80,7 @@ class ItemSweep:
             return False
         return True
 
-    def _rerun(self, next_item: pytest.Item | None) -> None:
+    def _rerun(self) -> None:
         item = self._item
         self._before_rerun()
         self.reports.clear()
@@ -91,13 +91,8 @@ class ItemSweep:
             vars(item).pop("_instance", None)
             item._obj = None
         self._set_up_and_call()
+        self._tear_down(item.parent)
         failure = self._find_failure()
-        if self.sweep.may_be_last_run and not (self.sweep.block.fault and failure):
-            teardown = self._tear_down(next_item)  # This ends wider fixtures too, whose errors are no findings.
-            self._teardown = teardown if self._teardown.passed else self._teardown
-        else:
-            self._tear_down(item.parent)
-            failure = self._find_failure()
         self._first_failure = self._first_failure or failure
         self.sweep.end_run(has_failed=failure is not None)
 

@@ -1,4 +1,4 @@
-"""Interrupt a run that hangs."""
+"""Notice the failures that raise nothing in a test's own code: hangs, and crashes of its threads."""
 
 from __future__ import annotations
 
@@ -61,3 +61,22 @@ def limit_time(timeout_s: float, unblock: Callable[[], object]) -> Iterator[None
         finally:
             if has_expired:  # The block may have caught or replaced the exception.
                 raise hang
+
+
+@contextmanager
+def reraise_thread_errors(accept: Callable[[BaseException], bool]) -> Iterator[None]:
+    """Raise the first exception that has ended a thread, and that `accept` rejects."""
+    __tracebackhide__ = True
+    failures: list[BaseException] = []
+
+    def on_error(error: BaseException | None) -> None:
+        if error is not None and not isinstance(error, SystemExit) and not accept(error):
+            failures.append(error)
+
+    usual_hook, threading.excepthook = threading.excepthook, lambda crash: on_error(crash.exc_value)
+    try:
+        yield
+    finally:
+        threading.excepthook = usual_hook
+    if failures:
+        raise failures[0]

@@ -133,6 +133,7 @@ def test_capped_and_missed_runs_are_reported(redis_node: LocalNode, redis_client
         (redis.ResponseError("WRONGTYPE Operation against a key"), False),
         (redis.DataError("Invalid input of type: 'NoneType'"), False),
         (redis.exceptions.OutOfMemoryError(), False),
+        (redis.AuthenticationError(), False),
         (redis.exceptions.MaxConnectionsError(), False),
         (redis.exceptions.LockError("Cannot release an unlocked lock"), False),
         (AssertionError("ConnectionError"), False),
@@ -199,6 +200,15 @@ async def test_hang_under_trio(redis_client, redis_faults):
     with redis_faults:
         await trio.sleep(1000 * (redis_client.incr("n") - 1))
 
+@pytest.fixture
+def checked_later(redis_client):
+    yield
+    assert redis_client.get("n") != b"2"
+
+def test_teardown(checked_later, redis_client, redis_faults):
+    with redis_faults:
+        redis_client.incr("n")
+
 def test_no_block(redis_node, redis_faults):
     pass
 
@@ -223,9 +233,10 @@ def test_pytest_repeats_a_test_and_reports_it_once(tmp_path: Path, arguments: tu
     output = run(tmp_path, *arguments).stdout
     replay = "test_limits.py::test_limit --redis-fault unreachable:2"
     for text in (
-        "4 failed, 3 passed, 1 xfailed, 1 error in",
+        "5 failed, 3 passed, 1 xfailed, 1 error in",
         f"Failed when the server became unreachable at command 2 of 2: EXPIRE hits:ada 60\nReplay: pytest {replay}\n",
         "test_trio: Tried 2 faults at 1 command.",
+        "test_teardown --redis-fault lose-reply:1",
         "still running after",
         "The test has no fault block",
         "there is no fault 'typo'",
