@@ -128,6 +128,20 @@ def test_full_cache_evicts_for_applications_after_a_failed_step(world: World, st
     assert target.data.eviction.evicted_keys
 
 
+@in_cache(shards=3, persistence="always")
+def test_hold_outlasts_a_restart_until_the_loss_is_accepted(world: World) -> None:
+    node = world.nodes[0]
+    node.call("SET", "b", 1)
+    for change, keys in [(("maxmemory", 1), 1), (("EVICT", "YES"), 0)]:
+        node.call("CATALOG", "SET", *change)
+        world.scheduler.sleep(1)
+        node.machine.cut_power()
+        node.start()
+        settle(world)
+        world.scheduler.sleep(1)
+        assert count_keys(node) == keys
+
+
 @pytest.mark.parametrize("allowed", [(), (1,), (2,)])
 @in_cache(shards=3, persistence="always")
 def test_node_that_was_down_evicts_only_if_the_last_change_allows_it(world: World, allowed: tuple[int]) -> None:

@@ -172,6 +172,8 @@ class Eviction:
         if self.accesses is not None:
             self.accesses.tracks_reads = not self._state.shares_memory
         self._end_hold_if_data_fits(is_for_write=False)
+        if self._over_bytes > 0 and self._policy.evicts:
+            self.hold.save()
 
     def _end_hold_if_data_fits(self, *, is_for_write: bool) -> None:
         """End the hold after a step. On a node that is merely full, only an application's write does so.
