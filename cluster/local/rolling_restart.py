@@ -19,7 +19,7 @@ TRIAL_TIMEOUT_S = 120.0
 
 
 def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[str], None]) -> None:
-    """Restart replicas, then primaries after a failover. Wait for the cluster to be ready after each node.
+    """Restart replicas, then primaries after a failover. Wait for the cluster to be ready before and after each.
 
     Raises:
         OperatorError: Before any restart, if a node is stopped or a primary that owns or imports slots has no replica
@@ -47,6 +47,7 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
             with read_topology(cluster.addresses, access) as topology:
                 _require_able_to_start(cluster, node, topology.find(node_id))
                 _hand_over(topology, topology.find(node_id), report)
+            cluster.wait_until_ready(access)  # Other voters may have failed during the trial or the handover.
             cluster.stop([node])
             cluster.start([node], access)
             cluster.wait_until_ready(access)

@@ -10,6 +10,7 @@ import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.topology import parse_info
 from pyredis_cluster.backup import restore
+from pyredis_cluster.local import processes, rolling_restart
 from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
 from pyredis_cluster.resharding import reshard
 
@@ -135,6 +136,19 @@ def test_files_of_a_cluster_replace_only_its_own_keys(options: tuple[object, ...
         assert "would overwrite keys" in fail(*words, "--replace")
     assert "production" in succeed("call", "get", "key")
     succeed("import", aof, "--replace", "--allow-data-loss")
+
+
+def test_rolling_restart_stops_no_node_once_another_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+    create("--nodes", 3, "--replicas", 2)
+    primary, *replicas = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
+
+    def fail_during_the_trial(*_: object) -> None:
+        processes.kill([primary.process])
+        monkeypatch.setattr(LaunchedCluster.wait_until_ready, "__defaults__", (1,))
+
+    monkeypatch.setattr(rolling_restart, "_require_able_to_start", fail_during_the_trial)
+    fail("restart", "--rolling")
+    assert all(node.alive for node in replicas)
 
 
 def test_rolling_restart_stops_no_node_that_would_not_start() -> None:
