@@ -117,7 +117,7 @@ def test_every_imported_library_is_declared() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     declared = set(map(normalize, chain(project["dependencies"], *project["optional-dependencies"].values())))
     # Some modules are loaded only by pytest or by the build.
-    provided = {*sys.stdlib_module_names, "pyredis_cluster", "pytest", "pytest_asyncio", "setuptools"}
+    provided = {*sys.stdlib_module_names, "pyredis_cluster", "pytest", "_pytest", "pytest_asyncio", "setuptools"}
     distributions = packages_distributions()
     imported = set().union(*map(imported_packages, MODULES)) - provided
     assert not {name for name in imported if declared.isdisjoint(map(normalize, distributions.get(name, ())))}

@@ -196,8 +196,9 @@ def _flush_scripts(hit: Hit) -> None:
 @_fault("out-of-memory", "server", "the server ran out of memory", swept_if=_writes)
 def _run_out_of_memory(hit: Hit) -> None:
     server = hit.servers.find_server(hit.request)
-    hit.servers.call(server, "DEBUG", "FULL-MEMORY", 1)
-    hit.undo.callback(hit.servers.undo, server, "DEBUG", "FULL-MEMORY", 0)
+    was_full = hit.servers.call(server, "DEBUG", "FULL-MEMORY", 1)
+    if not was_full:
+        hit.undo.callback(hit.servers.undo, server, "DEBUG", "FULL-MEMORY", 0)
 
 
 def _has_subscribers(request: Request, servers: Servers) -> bool:

@@ -426,9 +426,10 @@ def _reject_for_memory(client: Client, command: Command, args: list[bytes]) -> C
 
 @subcommand(Server, "FULL-MEMORY <0|1>", 3)
 def _full_memory(server: Server, client: Client, args: list[bytes]) -> bytes:
-    """Reject commands that may allocate memory, as if maxmemory were reached and nothing could be evicted."""
+    """Reject commands that may allocate memory, as at maxmemory without eviction. Return the previous setting."""
+    was_full = server.context.admission.has(Admission.INJECTED_OOM)
     server.context.admission.toggle(Admission.INJECTED_OOM, CHECK_DENYOOM, _reject_for_memory, on=_parse_flag(args[2]))
-    return OK
+    return integer(int(was_full))
 
 
 @subcommand(DataNode, "EVICT key", 3)

@@ -266,6 +266,14 @@ def test_fail_next_aborts_a_transaction_and_takes_subcommands(redis_node: LocalN
         redis_client.client_id()
 
 
+def test_a_fault_leaves_memory_full_if_it_was(redis_node: LocalNode, redis_client: redis.Redis) -> None:
+    redis_node.fill_memory()
+    with redis_node.inject("out-of-memory"):
+        assert redis_client.eval("#!lua flags=allow-oom\nreturn redis.call('INCR', KEYS[1])", 1, "a") == 1
+    with pytest.raises(redis.exceptions.OutOfMemoryError):
+        redis_client.incr("a")
+
+
 def test_a_fault_outlives_a_restart(redis_node: LocalNode, redis_client: redis.Redis) -> None:
     redis_node.inject("lose-reply")
     redis_node.restart()

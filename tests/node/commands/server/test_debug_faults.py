@@ -14,6 +14,11 @@ def debug(plane: str, make_node: Callable[..., Node]) -> Node:
     return make_node(enable_debug_command="yes")
 
 
+@pytest.mark.parametrize("name", ["INTERCEPT", "FULL-MEMORY", "EVICT", "PAUSE-REPLICATION"])
+def test_a_node_with_default_settings_takes_no_fault(make_node: Callable[..., Node], name: str) -> None:
+    assert "DEBUG command not allowed" in make_node().error("DEBUG", name, 1)
+
+
 def test_full_memory_rejects_denyoom_commands(debug: Node) -> None:
     debug.ask("SET", "a", 1)
     debug.ask("DEBUG", "FULL-MEMORY", 1)
