@@ -29,6 +29,7 @@ from .resources import (
     measure_latency,
     measure_memory,
     measure_mixed_memory,
+    measure_pattern,
     measure_redis_benchmark,
     measure_side_by_side,
     measure_traffic,
@@ -39,11 +40,11 @@ from .servers import Programs, Samples, run_server
 from .sizes import measure_sizes
 from .sweep import CALLS, SIZES
 from .timeseries import measure_time_series
-from .workloads import DATA_SETS, MODULE_WORKLOADS, PRODUCTION_WORKLOADS, WORKLOADS
+from .workloads import DATA_SETS, MODULE_WORKLOADS, PATTERNS, PRODUCTION_WORKLOADS, WORKLOADS
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
-    *("light-load", "fault-sweep"),
+    *("patterns", "light-load", "fault-sweep"),
     *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
@@ -124,6 +125,8 @@ def _run_sections(
         yield report.render_workloads(results)
         if chart is not None:
             chart.write_text(report.render_workload_chart(results), encoding="utf-8")
+    if "patterns" in sections and (names := select(PATTERNS)):
+        yield report.render_patterns({name: measure_pattern(programs, PATTERNS[name], rounds) for name in names})
     if "production" in sections and (names := select(PRODUCTION_WORKLOADS)):
         results = {name: measure_workload(programs, WORKLOADS[name], rounds, production=True) for name in names}
         yield report.render_production(results, measure_idle(programs))

@@ -24,7 +24,7 @@ from .resources import (
     CpuSamples,
 )
 from .servers import Samples
-from .workloads import CLIENTS, MODULE_BASELINES, MODULE_WORKLOADS, WORKLOADS
+from .workloads import CLIENTS, MODULE_BASELINES, MODULE_WORKLOADS, PATTERNS, WORKLOADS
 
 OURS, REDIS, VALKEY = SERVERS = ("pyredis-cluster", "Redis", "Valkey")
 _TIMES = "\N{MULTIPLICATION SIGN}"
@@ -62,6 +62,18 @@ def render_workloads(results: Mapping[str, CpuSamples]) -> str:
     return f"""## CPU on application workloads
 
 {CLIENTS} connections send the same commands to each server. Most workloads have 10,000 keys.
+
+{_cpu_table(results)}
+
+{descriptions}
+"""
+
+
+def render_patterns(results: Mapping[str, CpuSamples]) -> str:
+    descriptions = "\n".join(f"- **{name}**: {PATTERNS[name].description}." for name in results)
+    return f"""## CPU on demanding patterns
+
+One connection sends pipelines. These patterns were chosen because they are common, and costly for this server.
 
 {_cpu_table(results)}
 

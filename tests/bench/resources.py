@@ -34,6 +34,8 @@ REDIS_BENCHMARK_KEYS = 1_000_000
 WORKLOAD_COMMANDS = {1: 4_000, 32: 16_000}
 """Commands per round, by pipeline depth."""
 
+PATTERN_DEPTH = 32
+
 PRODUCTION_DIRECTIVES = {
     "cluster-enabled": "yes",
     "appendonly": "yes",
@@ -99,6 +101,20 @@ def measure_workload(programs: Programs, workload: Workload, rounds: int, *, pro
                 work = partial(_send, queues, depth, access=APPLICATION_USER if production else DEFAULT_USER)
                 _time_round(servers, round_number, work, sum(map(len, queues)), results[depth])
     return results
+
+
+def measure_pattern(programs: Programs, workload: Workload, rounds: int) -> CpuSamples:
+    """Send the same commands of a workload to each server, in pipelines on a single connection."""
+    samples: Samples = defaultdict(list)
+    preparation = list(workload.preparation())
+    commands = (command for _, operation in workload.operations() for command in operation)
+    with run_pinned(programs, workload.directives) as servers:
+        for server in servers.values():
+            load_commands(server, preparation)
+        for round_number in range(rounds):
+            queue = list(islice(commands, WORKLOAD_COMMANDS[PATTERN_DEPTH]))
+            _time_round(servers, round_number, partial(_send, [queue], PATTERN_DEPTH), len(queue), samples)
+    return {PATTERN_DEPTH: samples}
 
 
 def measure_side_by_side(program: Sequence[str], workloads: Sequence[Workload], rounds: int) -> CpuSamples:

@@ -25,7 +25,7 @@ from tests.bench.failover import FAULTS, measure_failover
 from tests.bench.latency import send_at_rate
 from tests.bench.servers import run_server
 from tests.bench.timeseries import measure_time_series
-from tests.bench.workloads import CLIENTS, DATA_SETS, MODULE_WORKLOADS, WORKLOADS, Command, Workload
+from tests.bench.workloads import CLIENTS, DATA_SETS, MODULE_WORKLOADS, PATTERNS, WORKLOADS, Command, Workload
 from tests.support.node import Node
 from tests.support.processes import wait_until
 from tests.support.requirements import ROOT, require
@@ -63,9 +63,9 @@ def run_all(node: Node, commands: Iterable[Command]) -> None:
         assert not re.search(rb"(^|\r\n)-[A-Z]", node.run(*to_args(command))), command
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize("name", WORKLOADS | PATTERNS)
 def test_workload_runs_without_errors(node: Node, name: str) -> None:
-    workload = replace(WORKLOADS[name], keys=CLIENTS)
+    workload = replace((WORKLOADS | PATTERNS)[name], keys=CLIENTS)
     run_all(node, workload.preparation())
     for _, commands in islice(workload.operations(), 2 * CLIENTS):
         run_all(node, commands)
@@ -95,6 +95,12 @@ def test_workload_is_measured(production: bool) -> None:
     results = resources.measure_workload(PROGRAMS, WORKLOADS["Lock"], rounds=2, production=production)
     assert [len(samples[report.OURS]) for samples in results.values()] == [2, 2]
     assert min(results[32][report.OURS]) > 0
+
+
+def test_pattern_is_measured() -> None:
+    ((depth, samples),) = resources.measure_pattern(PROGRAMS, PATTERNS["Bits"], rounds=1).items()
+    page = report.render_patterns({"Bits": {depth: dict.fromkeys(report.SERVERS, samples[report.OURS])}})
+    assert f"| Bits | {samples[report.OURS][0]:.1f} | 1.00" in page
 
 
 def test_modules_are_measured() -> None:

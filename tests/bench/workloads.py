@@ -122,6 +122,15 @@ redis.call('EXPIRE', KEYS[1], 600)
 return allowed and 1 or 0
 """
 
+_SLIDING_WINDOW = """
+local now, window, limit = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+redis.call('ZREMRANGEBYSCORE', KEYS[1], 0, now - window)
+if redis.call('ZCARD', KEYS[1]) >= limit then return 0 end
+redis.call('ZADD', KEYS[1], now, ARGV[1])
+redis.call('PEXPIRE', KEYS[1], window)
+return 1
+"""
+
 _QUOTA_LIBRARY = """#!lua name=quota
 redis.register_function('take', function(keys, args)
     local used = redis.call('INCRBY', keys[1], args[1])
@@ -374,6 +383,46 @@ PRODUCTION_WORKLOADS = (
     "Consumer group", "Tags",
 )  # fmt: skip
 """The workloads that are also measured in the production configuration."""
+
+
+def _evicting_cache(policy: str) -> Workload:
+    return Workload(
+        f"Evicting {policy.upper()} cache",
+        f"GET of an old key and SET EX of a new key, with room for about 60,000 values under `allkeys-{policy}`",
+        "GET page:$key;SET new:$n $value EX 3600", _FILL_CACHE, 80_000,
+        directives={"maxmemory": "18mb", "maxmemory-policy": f"allkeys-{policy}"},
+    )  # fmt: skip
+
+
+_PATTERNS = (
+    _evicting_cache("lru"),
+    _evicting_cache("lfu"),
+    Workload(
+        "Expiring fields", "HEXPIRE of one field and HGET, on 3,000 hashes of 21 fields",
+        "HEXPIRE session:$key 3600 FIELDS 1 field$r20;HGET session:$key field$r20b", f"{_FILL_SESSION} visits 0", 3_000,
+    ),
+    WORKLOADS["Consumer group"],
+    WORKLOADS["Token bucket"],
+    Workload(
+        "Sliding-window script", "a script that calls ZREMRANGEBYSCORE, ZCARD, ZADD and PEXPIRE, on 2,000 keys",
+        "EVALSHA $sha 1 window:$key $n 20000 100", keys=2_000, script=_SLIDING_WINDOW,
+    ),
+    Workload(
+        "Bits", "SETBIT in a million bits, and BITFIELD INCRBY on 10,000 counters of 8 bits",
+        "SETBIT active:today $r1000000 1;BITFIELD stats:today INCRBY u8 #$key 1",
+    ),
+    Workload(
+        "Sparse counters", "PFADD of a new element and PFCOUNT, on 50 counters",
+        "PFADD visitors:$key user$n;PFCOUNT visitors:$key", keys=50,
+    ),
+    Workload(
+        "Blocking move", "LPUSH, BLMOVE and LREM of one job",
+        "LPUSH jobs:ready job:$n;BLMOVE jobs:ready jobs:active RIGHT LEFT 1;LREM jobs:active 1 job:$n",
+    ),
+)  # fmt: skip
+
+PATTERNS = {pattern.name: pattern for pattern in _PATTERNS}
+"""The workloads that are measured on a single connection."""
 
 
 def _elements(template: str, n: int) -> str:
