@@ -155,18 +155,21 @@ def _expire(client: Client, args: list[bytes], command_name: str, unit: TimeUnit
     name = args[1]
     value = hashes.lookup_write(client.db, name)
     when_ms = _expiry_ms(client, (unit, _parse_time(command_name, unit, args[2])))
-    options = _ExpireOptions.parse(args, 3)
-    options.check()
+    options, fields = None, args[5:]
+    if args[3] != b"FIELDS" or integer_or_none(args[4]) != len(fields):  # Most calls have no condition.
+        options = _ExpireOptions.parse(args, 3)
+        options.check()
+        fields = options.fields
     passed = client.db.has_passed(when_ms)
     chosen: dict[bytes, int] = {}
     changed: list[bytes] = []
     replies: list[bytes] = []
-    for stored_ms in hashes.expiry_times(client.db, name, options.fields, value):
-        field = options.fields[len(replies)]
+    for stored_ms in hashes.expiry_times(client.db, name, fields, value):
+        field = fields[len(replies)]
         current_ms = chosen.get(field, stored_ms)
         if current_ms == NO_FIELD:
             replies.append(integer(NO_FIELD))
-        elif options.allows(None if current_ms == NO_TTL else current_ms, when_ms):
+        elif options is None or options.allows(None if current_ms == NO_TTL else current_ms, when_ms):
             chosen[field] = NO_FIELD if passed else when_ms
             changed.append(field)
             replies.append(DELETED if passed else TTL_SET)

@@ -311,9 +311,18 @@ def set_expiry(db: Database, key: bytes, fields: list[bytes], when_ms: int, valu
     event = b"hpersist" if when_ms == NO_TTL else b"hexpire"
     if db.keyspace.reports_subkeys:
         event = SubkeyEvent(event, fields)
-    value = value if type(value) is Hash else db.unpack_for_write(key, value, Hash)
-    _set_expiries(db, key, value, fields, when_ms)
-    db.mark_modified(key, event)
+    edit = None
+    if type(value) is not Hash:
+        pairs: list[bytes] = []
+        for field in {*fields}:
+            pairs += field, find_in(value, field)
+        config = db.config
+        edit = with_entries(value, pairs, config.hash_max_listpack_entries, config.hash_max_listpack_value, when_ms)
+    if edit is not None:
+        db.put(key, edit[0], event)
+    else:
+        _set_expiries(db, key, value if type(value) is Hash else db.unpack_for_write(key, value, Hash), fields, when_ms)
+        db.mark_modified(key, event)
     if when_ms != NO_TTL:
         db.schedule_field_expiry(key, when_ms)
 

@@ -193,6 +193,16 @@ def test_replica_hides_expired_fields_until_primary_deletes_them(node: Node) -> 
     assert node.ask("HDEL", "h", "a", "b") == 2
 
 
+@pytest.mark.c_extension
+def test_changing_a_ttl_keeps_the_hash_packed(node: Node) -> None:
+    db = node.client.db
+    node.ask("HSET", "h", "a", 1, "b", 2)
+    assert node.ask("HEXPIRE", "h", FAR, "FIELDS", 3, "a", "missing", "a") == [1, -2, 1]
+    assert (type(db.get_raw(b"h")), [*db.subexpires]) == (Packed, [b"h"])
+    assert node.ask("HPERSIST", "h", "FIELDS", 2, "a", "b") == [1, -1]
+    assert (type(db.get_raw(b"h")), [*db.subexpires]) == (Packed, [])
+
+
 def test_sort_sees_no_expired_field(node: Node) -> None:
     node.ask("RPUSH", "l", 1, 2)
     node.ask("HSETEX", "h1", "PX", 10, "FIELDS", 1, "f", "gone")
