@@ -6,7 +6,7 @@ from math import inf
 from random import Random
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from pyredis_cluster.node.protocol.arguments import long_double
 from pyredis_cluster.node.protocol.errors import NotFloatError
@@ -69,6 +69,18 @@ def test_hyperloglog_bytes_match(seed: int) -> None:
     assert registers == PYTHON_HYPERLOGLOG.registers(values[0])
     assert hyperloglog.packed_registers(registers) == PYTHON_HYPERLOGLOG.packed_registers(registers)
     assert hyperloglog.estimate(registers) == PYTHON_HYPERLOGLOG.estimate(registers)
+
+
+@given(lengths=st.dictionaries(st.integers(0, 32) | st.integers(49, 63), st.integers(1, 20_000), max_size=5))
+@example(lengths={51: 16_384})
+@example(lengths={51: 8_000, 40: 8_384})
+def test_hyperloglog_estimates_match(lengths: dict[int, int]) -> None:
+    runs = b"".join(bytes([number]) * length for number, length in lengths.items())
+    registers = runs[: hyperloglog.REGISTERS].ljust(hyperloglog.REGISTERS, b"\0")
+    expected = PYTHON_HYPERLOGLOG.estimate(registers)
+    assert hyperloglog.estimate(registers) == expected
+    if (value := hyperloglog.sparse(registers)) is not None:
+        assert hyperloglog.cardinality(value) == expected
 
 
 @given(runs=st.binary(max_size=30), register=st.integers(0, 16383))

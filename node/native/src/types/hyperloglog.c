@@ -1,10 +1,13 @@
 /* The inner loops of HyperLogLog. node/storage/types/hyperloglog/value.py describes the format. */
 
 #include "../native.h"
+#include <math.h>
 
 #define HEADER_BYTES 16
 #define REGISTERS 16384
 #define INDEX_BITS 14
+#define HASH_BITS (64 - INDEX_BITS)
+#define ALPHA 0.721347520444481703680
 #define SEED 0xADC83B19u
 #define FACTOR 0xC6A4A7935BD1E995u
 #define PACKED_BYTES (REGISTERS * 6 / 8)
@@ -40,7 +43,7 @@ static PyObject *register_of(PyObject *module, PyObject *element) {
         return PyErr_Format(PyExc_TypeError, "element must be bytes");
     }
     uint64_t hash = murmur64((const unsigned char *)PyBytes_AS_STRING(element), PyBytes_GET_SIZE(element));
-    int value = __builtin_ctzll(hash >> INDEX_BITS | (uint64_t)1 << (64 - INDEX_BITS)) + 1;
+    int value = __builtin_ctzll(hash >> INDEX_BITS | (uint64_t)1 << HASH_BITS) + 1;
     return native_pair(PyLong_FromLong(hash & (REGISTERS - 1)), PyLong_FromLong(value));
 }
 
@@ -158,8 +161,8 @@ static void unpack_dense(const unsigned char *restrict from, unsigned char *rest
     }
 }
 
-/* Expand runs into `registers`, or if that is NULL, add them to `counts`. Returns whether they are valid. */
-static inline bool read_sparse(const Py_buffer *value, unsigned char *registers, long *counts) {
+/* Expand runs into `registers`. Returns whether they are valid. */
+static bool read_sparse(const Py_buffer *value, unsigned char *registers) {
     long filled = 0;
     for (Py_ssize_t at = HEADER_BYTES; at < value->len;) {
         unsigned number;
@@ -167,11 +170,7 @@ static inline bool read_sparse(const Py_buffer *value, unsigned char *registers,
         if (length == 0 || filled + length > REGISTERS) {
             return false;
         }
-        if (registers != NULL) {
-            memset(registers + filled, (int)number, (size_t)length);
-        } else {
-            counts[number] += length;
-        }
+        memset(registers + filled, (int)number, (size_t)length);
         filled += length;
     }
     return filled == REGISTERS;
@@ -185,7 +184,7 @@ static PyObject *unpacked_registers(PyObject *module, PyObject *value) {
     PyObject *found = PyBytes_FromStringAndSize(NULL, REGISTERS);
     if (found != NULL && is_dense(view.buf, view.len)) {
         unpack_dense((unsigned char *)view.buf + HEADER_BYTES, (unsigned char *)PyBytes_AS_STRING(found));
-    } else if (found != NULL && !read_sparse(&view, (unsigned char *)PyBytes_AS_STRING(found), NULL)) {
+    } else if (found != NULL && !read_sparse(&view, (unsigned char *)PyBytes_AS_STRING(found))) {
         Py_SETREF(found, Py_NewRef(Py_None));
     }
     PyBuffer_Release(&view);
@@ -247,24 +246,40 @@ static PyObject *higher_registers(PyObject *module, PyObject *const *args, Py_ss
     return found;
 }
 
-/* Convert a histogram to a list that ends with the highest value that occurs. */
-static PyObject *list_of_counts(const long counts[64]) {
-    Py_ssize_t size = 64 - INDEX_BITS + 2;
-    while (size > 1 && counts[size - 1] == 0) {
-        size--;
+static double sigma(double x) {
+    double z = x == 1 ? INFINITY : x;
+    for (double y = 1, before = -1; z != before; y += y) {
+        x *= x;
+        before = z;
+        z += x * y;
     }
-    PyObject *found = PyList_New(size);
-    for (Py_ssize_t i = 0; found != NULL && i < size; i++) {
-        if ((PyList_GET_ITEM(found, i) = PyLong_FromLong(counts[i])) == NULL) {
-            Py_CLEAR(found);
-        }
-    }
-    return found;
+    return z;
 }
 
-static PyObject *register_counts(PyObject *module, PyObject *registers) {
+static double tau(double x) {
+    double z = x == 0 ? 0 : 1 - x;
+    for (double y = 0.5, before = 0; z != before; y *= 0.5) {
+        x = sqrt(x);
+        before = z;
+        z -= (1 - x) * (1 - x) * y;
+    }
+    return z / 3;
+}
+
+/* `_estimate`, given how many registers have each value. */
+static PyObject *estimate(const long counts[64]) {
+    double z = REGISTERS * tau(1 - (double)counts[HASH_BITS + 1] / REGISTERS);
+    for (int number = HASH_BITS; number > 0; number--) {
+        z = (z + (double)counts[number]) * 0.5;
+    }
+    z += REGISTERS * sigma((double)counts[0] / REGISTERS);
+    double count = z != 0 ? ALPHA * REGISTERS * REGISTERS / z + 0.5 : INFINITY;
+    return PyLong_FromLongLong(count < 0x1p63 ? (long long)count : LLONG_MIN);
+}
+
+static PyObject *estimate_registers(PyObject *module, PyObject *registers) {
     if (!are_registers(registers)) {
-        return PyErr_Format(PyExc_ValueError, "expected register_counts(registers)");
+        return PyErr_Format(PyExc_ValueError, "expected estimate_registers(registers)");
     }
     long counts[LANES][256] = {0};
     const unsigned char *data = (const unsigned char *)PyBytes_AS_STRING(registers);
@@ -276,28 +291,46 @@ static PyObject *register_counts(PyObject *module, PyObject *registers) {
     for (int i = 64; i < LANES * 64; i++) {
         counts[0][i % 64] += counts[i / 64][i % 64];
     }
-    return list_of_counts(counts[0]);
+    return estimate(counts[0]);
 }
 
-static PyObject *run_counts(PyObject *module, PyObject *value) {
+static PyObject *estimate_sparse(PyObject *module, PyObject *value) {
     Py_buffer view;
     if (PyObject_GetBuffer(value, &view, PyBUF_SIMPLE) < 0) {
         return NULL;
     }
-    long counts[64] = {0};
-    bool is_valid = read_sparse(&view, NULL, counts);
+    /* Count the opcodes first, so that each kind is decoded only once. */
+    const unsigned char *data = view.buf;
+    uint16_t codes[256] = {0};
+    long counts[64] = {0}, filled = 0;
+    bool is_valid = view.len <= HEADER_BYTES + 2 * REGISTERS;
+    for (Py_ssize_t at = HEADER_BYTES; is_valid && at < view.len; at++) {
+        if (data[at] >> 6 != 1) {
+            codes[data[at]]++;
+        } else if ((is_valid = ++at < view.len)) {
+            counts[0] += ((data[at - 1] & 63) << 8 | data[at]) + 1;
+        }
+    }
     PyBuffer_Release(&view);
-    return is_valid ? list_of_counts(counts) : Py_NewRef(Py_None);
+    for (int code = 0; code < 64; code++) {
+        counts[0] += codes[code] * (code + 1);
+    }
+    for (int number = 1; number <= SPARSE_VALUE_MAX; number++) {
+        const uint16_t *by_length = codes + (0x80 | (number - 1) << 2);
+        counts[number] = by_length[0] + 2 * by_length[1] + 3 * by_length[2] + 4 * by_length[3];
+        filled += counts[number];
+    }
+    return is_valid && counts[0] + filled == REGISTERS ? estimate(counts) : Py_NewRef(Py_None);
 }
 
 PyMethodDef native_hyperloglog_functions[] = {
     {"higher_registers", (PyCFunction)higher_registers, METH_FASTCALL},
     {"packed_registers", packed_registers, METH_O},
     {"raise_in_place", (PyCFunction)raise_in_place, METH_FASTCALL},
-    {"register_counts", register_counts, METH_O},
+    {"estimate_registers", estimate_registers, METH_O},
     {"register_union", (PyCFunction)register_union, METH_FASTCALL},
     {"register_of", register_of, METH_O},
-    {"run_counts", run_counts, METH_O},
+    {"estimate_sparse", estimate_sparse, METH_O},
     {"unpacked_registers", unpacked_registers, METH_O},
     {NULL},
 };

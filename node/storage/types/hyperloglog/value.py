@@ -315,28 +315,15 @@ def union(first: bytes, second: bytes) -> bytes:
     return bytes(map(max, first, second))
 
 
-@overridden_in_c("register_counts")
-def _histogram(all_registers: bytes) -> list[int]:
-    """Return how many registers have each value, up to the highest one that occurs and that a hash can give."""
-    return _trim([all_registers.count(number) for number in range(_HASH_BITS + 2)])
-
-
-@overridden_in_c("run_counts")
 def _sparse_histogram(value: bytes | bytearray) -> list[int] | None:
-    """Like `_histogram`, for a sparse value. Return None if it is invalid."""
+    """Return how many registers of a sparse value have each number, or None if the value is invalid."""
     counts = [0] * (_SPARSE_VALUE_MAX + 1)
     try:
         for number, length, _ in runs(value):
             counts[number] += length
     except CorruptedError:
         return None
-    return _trim(counts) if sum(counts) == REGISTERS else None
-
-
-def _trim(counts: list[int]) -> list[int]:
-    while len(counts) > 1 and not counts[-1]:
-        counts.pop()
-    return counts
+    return counts if sum(counts) == REGISTERS else None
 
 
 # The estimator is from Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", arXiv:1702.01284
@@ -368,17 +355,24 @@ def _tau(x: float) -> float:
             return z / 3
 
 
+@overridden_in_c("estimate_registers")
 def estimate(all_registers: bytes) -> int:
     """Return the estimated cardinality of registers."""
-    return _estimate(_histogram(all_registers))
+    return _estimate([all_registers.count(number) for number in range(_HASH_BITS + 2)])
+
+
+@overridden_in_c("estimate_sparse")
+def _estimate_sparse(value: bytes | bytearray) -> int | None:
+    numbers = _sparse_histogram(value)
+    return None if numbers is None else _estimate(numbers)
 
 
 def cardinality(value: bytes | bytearray) -> int:
     """Return the estimated cardinality of a value. Raise `CorruptedError` if it is an invalid sparse one."""
-    numbers = _histogram(registers(value)) if is_dense(value) else _sparse_histogram(value)
-    if numbers is None:
+    count = estimate(registers(value)) if is_dense(value) else _estimate_sparse(value)
+    if count is None:
         raise CorruptedError
-    return _estimate(numbers)
+    return count
 
 
 def _estimate(numbers: list[int]) -> int:
