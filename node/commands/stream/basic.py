@@ -16,7 +16,7 @@ from ...protocol.errors import CommandError, NoSuchKeyError
 from ...protocol.reply import EMPTY_ARRAY, OK, ZERO, bulk, integer
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX, SEQUENCE_BITS, UINT64_MAX
-from ...storage.types.stream.ids import format_entries, format_id, parse_end, parse_id, parse_start
+from ...storage.types.stream.ids import format_entries, format_id, id_or_none, parse_end, parse_id, parse_start
 from ._lookup import mark_metadata_modified
 from .delete import Trimming
 from .idempotency import Idempotence, idempotence_end, record
@@ -45,6 +45,9 @@ class _AddOptions:
         """Whether the ID is `ms-*`."""
         at = 2
         while at < len(args) and args[at] != b"*":
+            if (entry_id := id_or_none(args[at])) is not None:
+                self.id = entry_id
+                break
             after = self.trimming.parse(args, at)
             if after != at:
                 at = after
@@ -60,9 +63,10 @@ class _AddOptions:
                 ms = args[at].removesuffix(b"-*")
                 self.auto_sequence = ms != args[at] and b"-" not in ms
                 self.id = parse_id(ms if self.auto_sequence else args[at])
-                if self.idempotence is not None and client is not None and not client.flags & CLIENT_TRUSTED:
-                    raise CommandError("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
                 break
+        has_both_ids = self.idempotence is not None and self.id is not None
+        if has_both_ids and client is not None and not client.flags & CLIENT_TRUSTED:
+            raise CommandError("syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
         self.id_at = at
         self.trimming.check(client)
 
@@ -73,10 +77,10 @@ _NO_OPTIONS = _AddOptions((b"XADD", b"", b"*"))
 
 def _parse_add_options(client: Client, args: list[bytes]) -> _AddOptions:
     """Parse XADD's options. With `*` as the ID they tend to repeat, so they are cached."""
-    try:
-        words = tuple(args[2 : args.index(b"*", 3, CACHED_MAX_ARGUMENTS)])
-    except ValueError:
+    head = args[2:CACHED_MAX_ARGUMENTS]
+    if b"*" not in head:
         return _AddOptions(args, client)
+    words = tuple(head[: head.index(b"*")])
     options = _options_cache.get(words)
     if options is None:
         options = _AddOptions(args, client)

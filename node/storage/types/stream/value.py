@@ -367,7 +367,8 @@ class Stream:
 
     def limit_reads(self, group: Group) -> None:
         """Keep a group from counting more reads than there have been entries, which XGROUP SETID cannot replicate."""
-        group.entries_read = min(group.entries_read, self.entries_added)
+        if group.entries_read > self.entries_added:
+            group.entries_read = self.entries_added
 
     def idle_pending_ids(self, group: Group, when_ms: int, count: int = 0) -> list[int]:
         """Return the group's pending IDs last delivered at or before `when_ms`, oldest first.
