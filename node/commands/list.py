@@ -402,5 +402,6 @@ def _blocking_move(client: Client, args: list[bytes], propagated_name: bytes, fr
     element = lists.move(client.db, args[1], args[2], from_left, to_left)
     if element is None:
         return _block(client, args, [args[1]], timeout_ms) if client.may_block else client.resp.null
-    client.propagated = [[propagated_name, *args[1:-1]]]
+    if client.context.journal.active:
+        client.propagated = [[propagated_name, *args[1:-1]]]
     return bulk(element)

@@ -60,7 +60,9 @@ def parse_integer(string: bytes | bytearray, message: str | None = None) -> int:
 
 def parse_integer_between(string: bytes, low: int, high: int, message: str | None = None) -> int:
     """Parse an integer in an inclusive range (Redis: getRangeLongFromObjectOrReply)."""
-    value = parse_integer(string, message)
+    value = integer_or_none(string)
+    if value is None:
+        raise NotIntegerError(message)
     if not low <= value <= high:
         raise CommandError(message or f"value is out of range, value must between {low} and {high}")
     return value

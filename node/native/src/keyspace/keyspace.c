@@ -290,6 +290,10 @@ PyObject *database_mark_shrunk(PyObject *self, PyObject *const *args, Py_ssize_t
     if (PyUnicode_CheckExact(args[1]) && PyUnicode_GET_LENGTH(args[1]) > 0) {
         return put(self, args[0], args[1], count == 3 ? args[2] : NULL);
     }
+    if (PyUnicode_CheckExact(args[1]) && has_no_listener(self)) {
+        PyObject *removed = database_remove(self, (PyObject *[]){args[0], native_del_event}, 2);
+        return status_of(removed) < 0 ? NULL : Py_NewRef(Py_None);
+    }
     bool has_elements = IS(args[1], list) ? !is_zero(FIELD(args[1], list, length))
                                           : native_mapping_size(native_collection_mapping(args[1])) > 0;
     if (!has_elements) {

@@ -100,7 +100,8 @@ def push(
         at, ordered = (0, elements[::-1]) if left else (maxsize, elements)
         if fill < 0 and (edit := spliced(EMPTY_LIST if value is None else value, at, at, ordered)):
             db.put(key, edit[0], event)
-            db.keyspace.dirty += len(elements) - 1
+            if len(elements) > 1:
+                db.keyspace.dirty += len(elements) - 1
             return length_of(edit[0])
         value = List([]) if value is None else db.unpack_for_write(key, value, List)
     size, count = value.push(elements, left, fill), len(elements)
