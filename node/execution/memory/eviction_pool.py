@@ -6,17 +6,16 @@ as selective as the pool of Redis (evict.c), and the cost per key is constant.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterator
-from itertools import repeat
+from collections.abc import Iterator
+from itertools import chain
+from operator import itemgetter
 from random import Random
-from types import MethodType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from ...storage.keyspace.accesses import Accesses, AccessMetric
+from ...storage.keyspace.accesses import Accesses, AccessMetric, RankedKey
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.keyspace import Keyspace
-from ...storage.keyspace.slots import key_slot, sample_slots
+from ...storage.keyspace.slots import Keys, key_slot, sample_slots
 
 BATCH_KEYS = 48
 
@@ -53,11 +52,20 @@ POLICIES = {
 }
 
 
-def _ranking(policy: Policy, accesses: Accesses | None, database: Database) -> Callable[[bytes], Any] | None:
-    """Return the function that ranks keys, lowest first, or None if eviction is random."""
-    if policy.by_ttl:
-        return database.expiry_ms
-    return MethodType(accesses.rank, database) if accesses is not None and policy.metric is not None else None
+class _StaticRanking(NamedTuple):
+    """Takes the place of `Accesses` under the policies that ignore accesses. Keys rank by expiry time, or all tie."""
+
+    by_ttl: bool
+
+    def get(self, database: Database, key: bytes) -> int:
+        """Return the key's expiry time as its metadata, or -1 if eviction is random."""
+        return (database.expires.get(key) or 0) if self.by_ttl else -1
+
+    def find_lowest(self, database: Database, groups: list[Keys], count: int) -> list[RankedKey]:
+        keys = [*chain.from_iterable(groups)]
+        if self.by_ttl:
+            keys.sort(key=lambda key: database.expires.get(key) or 0)
+        return [(rank := self.get(database, key), database, key, rank) for key in keys[:count]]
 
 
 def rank_policy(name: str) -> int:
@@ -73,9 +81,9 @@ class Candidates:
         self._rng: Random = keyspace.rng
         self._policy = policy
         self._samples = min(samples, SAMPLES_MAX) if policy.by_ttl or policy.metric else 1
-        self._ranks = [_ranking(policy, accesses, database) for database in keyspace.databases]
-        self._batch: list[tuple[int, Database, bytes]] = []
-        """The chosen keys with their ranks and databases. The best candidate is last."""
+        self._ranking = accesses if accesses and policy.metric else _StaticRanking(policy.by_ttl)
+        self._batch: list[RankedKey] = []
+        """The chosen keys. The best candidate is last."""
 
     def has_any(self) -> bool:
         """Return whether any key may be evicted."""
@@ -90,12 +98,12 @@ class Candidates:
         """Yield existing keys for the caller to delete, until no key may be evicted."""
         is_volatile, importing_slots = self._policy.is_volatile, self._keyspace.importing_slots
         while self._batch or any(self._choose() for _ in range(DRAWS_MAX if importing_slots else 1)):
-            rank, database, key = self._batch.pop()
-            rank_of = self._ranks[database.index]
-            # The key may have changed since it was chosen.
+            _, database, key, metadata = self._batch.pop()
+            # The key may have changed since it was chosen. A key that has metadata exists.
             if (
-                (database.expires.get(key) is not None if is_volatile else key in database.slots[key_slot(key)])
-                and (rank_of is None or rank_of(key) == rank)
+                self._ranking.get(database, key) == metadata
+                and (metadata >= 0 or key in database.slots[key_slot(key)])
+                and (not is_volatile or database.expires.get(key) is not None)
                 and not (importing_slots and database.is_importing(key))
             ):
                 yield database, key
@@ -105,24 +113,24 @@ class Candidates:
         sizes = self._sizes()
         if not any(sizes):
             return False
-        ranks: list[int] = []
-        owners: list[Database] = []
-        keys: list[bytes] = []
-        for database, draws in Counter(self._rng.choices(self._keyspace.databases, sizes, k=self._samples)).items():
-            sample, rank_of = self._sample(database, draws * BATCH_KEYS), self._ranks[database.index]
-            ranks += repeat(0, len(sample)) if rank_of is None else map(rank_of, sample)
-            owners += repeat(database, len(sample))
-            keys += sample
-        best = sorted(range(len(keys)), key=ranks.__getitem__)[: max(1, len(keys) // self._samples)]
-        self._batch = [(ranks[at], owners[at], keys[at]) for at in reversed(best)]
-        return bool(best)
+        draws = self._rng.choices(self._keyspace.databases, sizes, k=self._samples)
+        samples = {each: self._sample(each, draws.count(each) * BATCH_KEYS) for each in dict.fromkeys(draws)}
+        wanted = max(1, sum(map(len, chain(*samples.values()))) // self._samples)
+        lowest: list[RankedKey] = []
+        for database, groups in samples.items():
+            lowest += self._ranking.find_lowest(database, groups, wanted)
+        self._batch = sorted(lowest, key=itemgetter(0))[:wanted][::-1]
+        return bool(lowest)
 
-    def _sample(self, database: Database, count: int) -> list[bytes]:
-        """Sample about `count` keys that are not being imported, rotated at random because ranks often tie."""
+    def _sample(self, database: Database, count: int) -> list[Keys]:
+        """Sample about `count` keys that are not being imported. They start at random, because ranks often tie."""
         if self._policy.is_volatile:
-            sample = database.expires.sample(count, self._rng)
+            groups: list[Keys] = [database.expires.sample(count, self._rng)]
         else:
-            sample = sample_slots(database.slots, database.large_slots, len(database), count, self._rng)
-        first = self._rng.randrange(len(sample))
-        sample = sample[first:] + sample[:first]
-        return [key for key in sample if not database.is_importing(key)] if self._keyspace.importing_slots else sample
+            groups = sample_slots(database.slots, database.large_slots, len(database), count, self._rng)
+        keys = [*groups[0]]
+        first = self._rng.randrange(len(keys))
+        groups[0] = keys[first:] + keys[:first]
+        if self._keyspace.importing_slots:
+            return [[key for key in chain(*groups) if not database.is_importing(key)]]
+        return groups

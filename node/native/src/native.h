@@ -235,6 +235,15 @@ static inline bool native_is_flat(const Entry *entry) {
         : native_is_string(entry) || (entry->kind == KIND_OBJECT && PyByteArray_CheckExact(entry->object));
 }
 
+/* Start loading memory into the CPU's cache. Without the `asm`, GCC drops calls of functions that only prefetch. */
+static inline void prefetch(const void *address) {
+    __builtin_prefetch(address);
+    __asm__ volatile("");
+}
+
+/* Prefetch the first `count` entries. */
+void native_compact_prefetch(const CompactDict *dict, size_t count);
+
 /* Fill in the value fields of `entry`. */
 void native_describe(PyObject *value, Entry *entry);
 

@@ -93,9 +93,9 @@
 /* X(class alias, C function, calling convention): the C functions that override methods. Which method each one
    overrides is declared in Python, with `@overridden_in_c("database_lookup_read")`. */
 #define EACH_OVERRIDE(X) \
-    X(accesses, accesses__get, FASTCALL) \
+    X(accesses, accesses_get, FASTCALL) \
     X(accesses, accesses__put, FASTCALL) \
-    X(accesses, accesses_rank, FASTCALL) \
+    X(accesses, accesses_find_lowest, FASTCALL) \
     X(connection, connection_flush, NOARGS) \
     X(connection, connection_on_readable, NOARGS) \
     X(database, database_delete, FASTCALL) \

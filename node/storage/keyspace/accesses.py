@@ -7,14 +7,19 @@ in `Database.access_metadata`. Until a policy or OBJECT needs them, nothing is r
 from __future__ import annotations
 
 from enum import Enum
+from itertools import chain
 from random import Random
 from typing import TYPE_CHECKING, Final
 
 from ...host.clock import Clock
 from ...native.binding import overridden_in_c
+from .slots import Keys
 
 if TYPE_CHECKING:
     from .database import Database
+
+RankedKey = tuple[int, "Database", bytes, int]
+"""A key's eviction rank, its database, its name, and the metadata from which the rank was computed."""
 
 METADATA_BITS: Final = 30
 """The bits above these hold the `AccessMetric`, so that a new policy does not mistake a time for a frequency."""
@@ -54,7 +59,7 @@ class AccessMetric(Enum):
 
 
 class Accesses:
-    """Records accesses to keys and ranks keys for eviction, all in O(1).
+    """Records accesses to keys and ranks keys for eviction, in O(1) per key.
 
     `log_factor` and `decay_minutes` are the directives lfu-log-factor and lfu-decay-time.
     """
@@ -73,8 +78,8 @@ class Accesses:
         self.log_factor = 10
         self.decay_minutes = 1
 
-    @overridden_in_c("accesses__get")
-    def _get(self, database: Database, key: bytes) -> int:
+    @overridden_in_c("accesses_get")
+    def get(self, database: Database, key: bytes) -> int:
         """Return the key's metadata, or -1."""
         metadata = database.access_metadata.get(key) or 0
         return metadata & METADATA_MAX if metadata >> METADATA_BITS == self.kind else -1
@@ -107,14 +112,14 @@ class Accesses:
     def record_write(self, database: Database, key: bytes) -> None:
         """Record the creation or modification of the key."""
         if self.metric is AccessMetric.FREQUENCY:
-            if self._get(database, key) < 0:
+            if self.get(database, key) < 0:
                 self.set_frequency(database, key, FREQUENCY_INITIAL)
-        elif self.tracks_reads or self.metric is AccessMetric.MODIFIED or self._get(database, key) < 0:
+        elif self.tracks_reads or self.metric is AccessMetric.MODIFIED or self.get(database, key) < 0:
             self._put(database, key, self._tick())
 
     def last_ms(self, database: Database, key: bytes) -> int:
         """Return the Unix time of the last access or, under the LRM policies, of the last write."""
-        metadata = self._get(database, key)
+        metadata = self.get(database, key)
         return (
             self._since_ms
             if metadata < 0
@@ -130,7 +135,7 @@ class Accesses:
 
     def frequency(self, database: Database, key: bytes) -> int:
         """Return the LFU counter (0 to 255), less one for each idle `decay_minutes` (Redis: LFUDecrAndReturn)."""
-        metadata = self._get(database, key)
+        metadata = self.get(database, key)
         if metadata < 0:
             return FREQUENCY_INITIAL
         elapsed = _elapsed(self._minute(), metadata >> FREQUENCY_BITS, MINUTE_MAX)
@@ -139,8 +144,15 @@ class Accesses:
     def set_frequency(self, database: Database, key: bytes, frequency: int) -> None:
         self._put(database, key, self._minute() << FREQUENCY_BITS | frequency)
 
-    @overridden_in_c("accesses_rank")
-    def rank(self, database: Database, key: bytes) -> int:
+    @overridden_in_c("accesses_find_lowest")
+    def find_lowest(self, database: Database, groups: list[Keys], count: int) -> list[RankedKey]:
+        """Return the `count` lowest-ranked of some existing keys, lowest first. Keys that tie keep their order."""
+        keys = [*chain.from_iterable(groups)]
+        ranks = [self._rank(database, key) for key in keys]
+        lowest = sorted(range(len(keys)), key=ranks.__getitem__)[:count]
+        return [(ranks[at], database, keys[at], self.get(database, keys[at])) for at in lowest]
+
+    def _rank(self, database: Database, key: bytes) -> int:
         """Return the key's eviction rank. Lower ranks are evicted first."""
         if self.metric is AccessMetric.FREQUENCY:
             return self.frequency(database, key)

@@ -55,7 +55,8 @@ def slot_bytes(database: Database, slot: int, samples: int) -> int:
         visited = min(count, samples * FLAT_KEYS_PER_SAMPLE)
         size, others = _measure_flat_entries(database.slots[slot], visited)
     else:
-        size, others = 0, sample_slots(database.slots, database.large_slots, count, samples, database.keyspace.rng)
+        groups = sample_slots(database.slots, database.large_slots, count, samples, database.keyspace.rng)
+        size, others = 0, [key for keys in groups for key in keys]
         visited = len(others)
     if others:
         chosen = others[:: -(-len(others) // samples)]

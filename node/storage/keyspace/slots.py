@@ -112,23 +112,27 @@ def random_key(slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes
 
 def sample_slots(
     slots: Sequence[Mapping[Value]], large: Collection[int], size: int, count: int, rng: Random
-) -> list[bytes]:
+) -> list[Keys]:
     """Return about `count` of the `size` keys, nearly uniformly. O(count), unless very few slots are in use.
+
+    The keys come in groups. A group may be a slot itself, so it is valid only until the database changes.
 
     A key's slot is unrelated to its other properties, so all keys of a random slot make a fair sample. The `large`
     slots would be underrepresented that way, and are chosen in proportion to their size.
     """
     if size <= SMALL_DATABASE_FACTOR * count:
-        return sample_keys(_all_keys(slots), count, rng)
+        return [sample_keys(_all_keys(slots), count, rng)]
     weights = [len(slots[slot]) for slot in large] if len(large) <= LARGE_SLOTS_MAX else []
     if rng.random() * size < sum(weights):
-        return sample_keys(slots[rng.choices([*large], weights)[0]], count, rng)
-    parts, missing = [], count
+        return [sample_keys(slots[rng.choices([*large], weights)[0]], count, rng)]
+    groups: list[Keys] = []
+    missing = count
     for keys in filter(None, map(slots.__getitem__, map(rng.getrandbits, repeat(_SLOT_BITS, DRAWS_MAX)))):
-        parts.append(iter(keys if len(keys) <= count else sample_keys(keys, count, rng)))  # `iter` starts prefetching.
-        if (missing := missing - len(keys)) <= 0:
+        length = len(keys)
+        groups.append(keys if length <= count else sample_keys(keys, count, rng))
+        if (missing := missing - length) <= 0:
             break
-    return [*chain.from_iterable(parts)] or sample_keys(_all_keys(slots), count, rng)
+    return groups or [sample_keys(_all_keys(slots), count, rng)]
 
 
 def _all_keys(slots: Sequence[Mapping[Value]]) -> dict[bytes, None]:

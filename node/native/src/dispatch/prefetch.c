@@ -13,17 +13,13 @@ typedef struct {
     PyObject *mapping; /* a Table or CompactDict; borrowed */
 } Lookup;
 
-static inline void fetch(const void *address) {
-    __builtin_prefetch(address);
-}
-
 /* Add a lookup unless `mapping` is NULL, and return the new count. */
 static Py_ssize_t add(Lookup *lookups, Py_ssize_t count, PyObject *key, PyObject *mapping) {
     if (mapping == NULL) {
         return count;
     }
     lookups[count] = (Lookup){key, mapping};
-    fetch(mapping);
+    prefetch(mapping);
     PyObject_Hash(key); /* cached for the next step, while the mapping loads */
     return count + 1;
 }
@@ -32,7 +28,7 @@ static Py_ssize_t add(Lookup *lookups, Py_ssize_t count, PyObject *key, PyObject
 static Py_ssize_t begin(PyObject *database, PyObject *const *keys, Py_ssize_t given, Lookup *lookups) {
     for (Py_ssize_t i = 0; i < given; i++) {
         if (PyBytes_CheckExact(keys[i])) {
-            fetch(PySequence_Fast_ITEMS(FIELD(database, database, slots)) + native_key_slot(keys[i]));
+            prefetch(PySequence_Fast_ITEMS(FIELD(database, database, slots)) + native_key_slot(keys[i]));
         }
     }
     Py_ssize_t count = 0;
@@ -49,12 +45,12 @@ static void find_cells(Lookup *lookups, Py_ssize_t count) {
     for (Py_ssize_t i = 0; i < count; i++) {
         if (IS(lookups[i].mapping, table)) {
             lookups[i].mapping = (PyObject *)native_compact_for_key(lookups[i].mapping, lookups[i].key);
-            fetch(lookups[i].mapping);
+            prefetch(lookups[i].mapping);
         }
     }
     for (Py_ssize_t i = 0; i < count; i++) {
         if (is_compact(lookups[i].mapping)) {
-            fetch(native_compact_cell((CompactDict *)lookups[i].mapping, PyObject_Hash(lookups[i].key)));
+            prefetch(native_compact_cell((CompactDict *)lookups[i].mapping, PyObject_Hash(lookups[i].key)));
         }
     }
 }
@@ -65,8 +61,8 @@ static void find_blocks(Lookup *lookups, Py_ssize_t count) {
             ? NULL
             : native_compact_block((CompactDict *)lookups[i].mapping, PyObject_Hash(lookups[i].key));
         if (block != NULL) {
-            fetch(block);
-            fetch(block + CACHE_LINE_BYTES);
+            prefetch(block);
+            prefetch(block + CACHE_LINE_BYTES);
         }
     }
 }

@@ -458,7 +458,7 @@ bool native_compact_set_expiry(CompactDict *dict, size_t at, const long long *wh
 bool native_compact_next_expiry(const CompactDict *dict, size_t *at, long long *when_ms) {
     for (size_t i = *at; i < dict->size; i++) {
         if (i + PREFETCH_DISTANCE < dict->size && dict->cells[i + PREFETCH_DISTANCE] & IS_EXPIRING) {
-            __builtin_prefetch(block_of(dict->cells[i + PREFETCH_DISTANCE]));
+            prefetch(block_of(dict->cells[i + PREFETCH_DISTANCE]));
         }
         if (dict->cells[i] & IS_EXPIRING) {
             memcpy(when_ms, (char *)block_of(dict->cells[i]) + sizeof(Header), sizeof *when_ms);
@@ -520,7 +520,7 @@ CompactDict *native_compact_new(size_t capacity, bool has_scores) {
 void native_compact_split(CompactDict *dict, Py_hash_t bit, CompactDict *const half[2]) {
     for (size_t at = 0; at < dict->size; at++) {
         if (at + PREFETCH_DISTANCE < dict->size) {
-            __builtin_prefetch(block_of(dict->cells[at + PREFETCH_DISTANCE]));
+            prefetch(block_of(dict->cells[at + PREFETCH_DISTANCE]));
         }
         Entry entry = native_compact_at(dict, at);
         Py_hash_t hash = entry.key_object != NULL ? PyObject_Hash(entry.key_object) : native_hash(entry.key);
@@ -677,7 +677,13 @@ static void free_iterator(Iterator *self) {
 
 static inline void prefetch_entry(const CompactDict *dict, size_t at) {
     if (at < dict->size) {
-        __builtin_prefetch(block_of(dict->cells[at]));
+        prefetch(block_of(dict->cells[at]));
+    }
+}
+
+void native_compact_prefetch(const CompactDict *dict, size_t count) {
+    for (size_t at = 0; at < count; at++) {
+        prefetch_entry(dict, at);
     }
 }
 
@@ -706,9 +712,7 @@ static PyObject *iterate(PyObject *self, PyObject *(*result)(const Entry *entry)
         iterator->dict = (CompactDict *)Py_NewRef(self);
         iterator->at = 0;
         iterator->result = result;
-        for (size_t at = 0; at < ITERATOR_AHEAD; at++) {
-            prefetch_entry(iterator->dict, at);
-        }
+        native_compact_prefetch(iterator->dict, ITERATOR_AHEAD);
     }
     return (PyObject *)iterator;
 }

@@ -47,6 +47,15 @@ typedef struct {
     bool is_known;
 } KeyInfo;
 
+static void read_metadata(PyObject *accesses, uint32_t lru, KeyInfo *info) {
+    long long now_ms = int_of(FIELD(FIELD(accesses, accesses, clock), clock, unix_ms));
+    info->kind = (uint32_t)int_of(FIELD(accesses, accesses, kind));
+    info->tick = now_ms >> constants.TICK_SHIFT;
+    info->minute = info->kind == FREQUENCY ? (uint32_t)(now_ms / constants.MINUTE_MS) : 0;
+    info->is_known = lru >> constants.METADATA_BITS == info->kind;
+    info->lru = lru & (uint32_t)constants.METADATA_MAX;
+}
+
 /* Fill `info`. Returns false if the key does not exist. */
 static bool locate(PyObject *accesses, PyObject *database, PyObject *key, KeyInfo *info) {
     Entry entry;
@@ -55,12 +64,7 @@ static bool locate(PyObject *accesses, PyObject *database, PyObject *key, KeyInf
     if (info->keys == NULL || !native_compact_locate(info->keys, key, &info->at, &entry)) {
         return false;
     }
-    long long now_ms = int_of(FIELD(FIELD(accesses, accesses, clock), clock, unix_ms));
-    info->kind = (uint32_t)int_of(FIELD(accesses, accesses, kind));
-    info->tick = now_ms >> constants.TICK_SHIFT;
-    info->minute = info->kind == FREQUENCY ? (uint32_t)(now_ms / constants.MINUTE_MS) : 0;
-    info->is_known = entry.lru >> constants.METADATA_BITS == info->kind;
-    info->lru = entry.lru & (uint32_t)constants.METADATA_MAX;
+    read_metadata(accesses, entry.lru, info);
     return true;
 }
 
@@ -89,10 +93,10 @@ void native_record_access(PyObject *database, PyObject *key, bool written) {
     }
 }
 
-PyObject *accesses__get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+PyObject *accesses_get(PyObject *self, PyObject *const *args, Py_ssize_t count) {
     KeyInfo info;
     if (count != 2) {
-        return PyErr_Format(PyExc_TypeError, "expected _get(database, key)");
+        return PyErr_Format(PyExc_TypeError, "expected get(database, key)");
     }
     return PyLong_FromLong(locate(self, args[0], args[1], &info) && info.is_known ? (long)info.lru : -1);
 }
@@ -108,14 +112,67 @@ PyObject *accesses__put(PyObject *self, PyObject *const *args, Py_ssize_t count)
     Py_RETURN_NONE;
 }
 
-PyObject *accesses_rank(PyObject *self, PyObject *const *args, Py_ssize_t count) {
-    KeyInfo info;
-    if (count != 2 || !locate(self, args[0], args[1], &info) || !info.is_known) {
-        return native_fallback_args(ORIGINAL(accesses_rank), self, args, count);
+/* Accesses._rank. */
+static long long rank_of(PyObject *self, const KeyInfo *info) {
+    if (info->kind == FREQUENCY) {
+        return info->is_known ? frequency_of(self, info->lru, info->minute) : constants.FREQUENCY_INITIAL;
     }
-    if (info.kind == FREQUENCY) {
-        return PyLong_FromLong(frequency_of(self, info.lru, info.minute));
+    long long since = int_of(FIELD(self, accesses, _since_ms)) >> constants.TICK_SHIFT;
+    return info->is_known ? info->tick - elapsed(info->tick, info->lru, constants.METADATA_MAX) - since : 0;
+}
+
+#define LOWEST_MAX 256
+#define GROUPS_AHEAD 2
+
+typedef struct {
+    long long rank;
+    const CompactDict *keys;
+    int at, metadata;
+} Ranked;
+
+/* A group that is a whole slot is ranked in place, so that only the chosen keys become objects. */
+PyObject *accesses_find_lowest(PyObject *self, PyObject *const *args, Py_ssize_t count) {
+    Ranked lowest[LOWEST_MAX + 1];
+    Py_ssize_t size = 0, wanted = count == 3 && PyList_CheckExact(args[1]) ? int_of(args[2]) : -1;
+    if (wanted < 0 || wanted > LOWEST_MAX) {
+        return native_fallback_args(ORIGINAL(accesses_find_lowest), self, args, count);
     }
-    return PyLong_FromLongLong(info.tick - elapsed(info.tick, info.lru, constants.METADATA_MAX)
-                               - (int_of(FIELD(self, accesses, _since_ms)) >> constants.TICK_SHIFT));
+    PyObject **groups = PySequence_Fast_ITEMS(args[1]);
+    for (Py_ssize_t i = 0; i < Py_SIZE(args[1]); i++) {
+        if (is_compact(groups[i])) {
+            prefetch(((CompactDict *)groups[i])->cells);
+        } else if (!PyList_CheckExact(groups[i])) {
+            return native_fallback_args(ORIGINAL(accesses_find_lowest), self, args, count);
+        }
+    }
+    for (Py_ssize_t i = 0; i < Py_SIZE(args[1]); i++) {
+        PyObject *ahead = groups[(i + GROUPS_AHEAD) % Py_SIZE(args[1])];
+        if (is_compact(ahead)) {
+            native_compact_prefetch((CompactDict *)ahead, ((CompactDict *)ahead)->size);
+        }
+        for (Py_ssize_t at = 0, stop = PyObject_Size(groups[i]); at < stop; at++) {
+            KeyInfo info = {(CompactDict *)groups[i], (size_t)at};
+            if (is_compact(groups[i])) {
+                read_metadata(self, native_compact_at(info.keys, info.at).lru, &info);
+            } else if (!locate(self, args[0], PyList_GET_ITEM(groups[i], at), &info)) {
+                continue;
+            }
+            Ranked next = {rank_of(self, &info), info.keys, (int)info.at, info.is_known ? (int)info.lru : -1};
+            Py_ssize_t place = size;
+            for (; place > 0 && lowest[place - 1].rank > next.rank; place--) {
+                lowest[place] = lowest[place - 1];
+            }
+            lowest[place] = next;
+            size += size < wanted;
+        }
+    }
+    PyObject *found = PyList_New(size);
+    for (Py_ssize_t i = 0; found != NULL && i < size; i++) {
+        Entry entry = native_compact_at(lowest[i].keys, (size_t)lowest[i].at);
+        PyObject *item = Py_BuildValue("LONi", lowest[i].rank, args[0], native_key_of(&entry), lowest[i].metadata);
+        if ((PyList_GET_ITEM(found, i) = item) == NULL) {
+            Py_CLEAR(found);
+        }
+    }
+    return found;
 }

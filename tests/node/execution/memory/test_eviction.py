@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 from typing import TYPE_CHECKING
 
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.node.server.info.info import section_fields
 from pyredis_cluster.node.storage.keyspace.database import SLOT_DICT_MAX_ENTRIES
+
+from tests.node.native.pure_python import python_method
 
 if TYPE_CHECKING:
     from tests.support.node import Node
@@ -61,6 +64,24 @@ def test_lru_evicts_oldest_keys_and_propagates_deletions(full: Node) -> None:
     assert evicted(full, "allkeys-lru", 8) == {1, 2}
     assert sorted(full.propagated()) == [[b"DEL", b"key:1"], [b"DEL", b"key:2"]]
     assert section_fields(full.server, "stats")["evicted_keys"] == 2
+
+
+@pytest.mark.c_extension
+@pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-lfu"])
+def test_c_and_python_choose_the_same_keys(node: Node, policy: str) -> None:
+    rng, db = Random(0), node.client.db
+    keys = [b"{%d}%d" % (number % 20, number) for number in range(100)]
+    for key in keys:
+        node.ask("SET", key, "v")
+    node.ask("CONFIG", "SET", "maxmemory-policy", policy)
+    for key in rng.choices(keys, k=200):  # Some keys get no metadata.
+        node.advance(rng.choice((0, 5000)))
+        node.ask("GET", key)
+    accesses = node.server.eviction.access_metadata()
+    groups = [rng.choice((slot, [*slot])) for slot in filter(None, db.slots)]
+    for count in (0, 1, 48, 200, 1000):
+        expected = python_method(type(accesses), "find_lowest")(accesses, db, groups, count)
+        assert accesses.find_lowest(db, groups, count) == expected
 
 
 def test_volatile_policies_spare_keys_without_ttl(full: Node) -> None:
