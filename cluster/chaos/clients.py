@@ -162,7 +162,7 @@ class DirectClient:
                 (first, last, Address(primary[0].decode() or seed.host, primary[1]))
                 for first, last, primary, *_ in reply
             ]
-            self._is_stale = False
+        self._is_stale = False  # If that has failed, the next error tries again.
 
     def close(self) -> None:
         self._connections.close()
