@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import deque
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -79,7 +80,8 @@ class _Progress:
 
     rule: Rule
     selected: int = 0
-    hits: list[Request] = field(default_factory=list)
+    used: int = 0
+    hits: deque[str] = field(default_factory=lambda: deque(maxlen=STEPS_MAX))
     busy: set[Request] = field(default_factory=set)
     in_place: threading.Event = field(default_factory=threading.Event)
     released: threading.Event = field(default_factory=threading.Event)
@@ -88,7 +90,7 @@ class _Progress:
 
     @property
     def wants_more(self) -> bool:
-        return len(self.hits) < self.rule.count and not self.released.is_set()
+        return self.used < self.rule.count and not self.released.is_set()
 
 
 @dataclass
@@ -137,8 +139,8 @@ class Injector:
         return rule_id
 
     def list_hits(self, rule_id: int) -> list[str]:
-        """Return the requests that have got a rule's fault."""
-        return [*map(str, self._find(rule_id).hits)]
+        """Return the latest requests that have got a rule's fault."""
+        return [*self._find(rule_id).hits]
 
     def wait(self, rule_id: int, timeout_s: float) -> bool:
         """Return whether a rule's fault has happened within the timeout."""
@@ -171,7 +173,7 @@ class Injector:
         """Forget the labelled rules that have not had an effect, and return their labels."""
         labels = []
         for rule_id, progress in [*self._rules.items()]:
-            if progress.rule.label and (progress.failure or not progress.hits):
+            if progress.rule.label and (progress.failure or not progress.used):
                 self.release(rule_id)
                 labels.append(self._rules.pop(rule_id).rule.label)
         return labels
@@ -276,7 +278,8 @@ class Injector:
         with self._changed:
             if not progress.wants_more:
                 return
-            progress.hits.append(request)
+            progress.used += 1
+            progress.hits.append(str(request))
             progress.busy.add(request)
         hit = Hit(
             request,
@@ -291,7 +294,8 @@ class Injector:
             if rule.fault:
                 FAULTS[rule.fault].inject(hit)
             elif (status := hit.run(rule.error)) and status.has_unused_error:  # A redirect came first, for example.
-                progress.hits.remove(request)
+                with self._changed:
+                    progress.used -= 1
         except Exception as error:
             progress.failure = error
         if progress.released.is_set():
