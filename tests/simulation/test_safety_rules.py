@@ -316,7 +316,10 @@ def test_primary_restarts_with_a_write_that_its_replica_never_gets(stage: Stage)
 @trio({"doubting the inherited writes": TRUST_IN_THE_TAIL}, min_sync_replicas=2)
 def test_replica_is_promoted_with_a_write_that_another_never_gets(stage: Stage) -> None:
     a, b, c = stage.nodes
+    stage.set_requests("none", a)  # Otherwise the write that stays unanswered may be one that C has already got.
+    stage.sleep(0.05)
     stage.stall(c)
+    stage.set_requests("writes", a)
     stage.wait_for(lambda: list_followers(a) == {b.core.myself.id})
     stage.set_requests("reads", a, b)
     stage.send(b, "CLUSTER", "FAILOVER")
