@@ -21,7 +21,7 @@ from functools import cached_property, partial
 from math import inf
 from pathlib import Path
 from types import ModuleType, TracebackType
-from typing import Any, Self
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -51,6 +51,9 @@ from .faults.kinds import find_fault
 from .gateway import Gateway
 from .supervisor import Handle, Supervisor, get_supervisor, supervised
 from .workspace import get_workspace
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 HOST = "127.0.0.1"
 Settings = Mapping[str, str | int]
@@ -428,12 +431,12 @@ class Injection:
     def __init__(self, nodes: Lifecycle, rule: Rule) -> None:
         self._nodes = nodes
         self._label = rule.label
-        self._id = nodes._use_injector("add", rule)
+        self._id = nodes._use_injector(Injector.add, rule)
 
     @property
     def hits(self) -> list[str]:
         """The commands that have got the fault so far, such as `["INCRBY hits 1"]`."""
-        return list(self._nodes._use_injector("list_hits", self._id))
+        return self._nodes._use_injector(Injector.list_hits, self._id)
 
     def wait(self, timeout_s: float = 10) -> None:
         """Wait until the fault has happened, or is holding a request or a reply.
@@ -441,7 +444,7 @@ class Injection:
         Raises:
             AssertionError: If that takes more than `timeout_s` seconds.
         """
-        if not self._nodes._use_injector("wait", self._id, timeout_s):
+        if not self._nodes._use_injector(Injector.wait, self._id, timeout_s):
             raise AssertionError(f"{self._label} did not happen within {timeout_s:g} s. {_UNUSED_ADVICE}")
 
     async def wait_async(self, timeout_s: float = 10) -> None:
@@ -454,7 +457,7 @@ class Injection:
         Raises:
             OperatorError: If the fault could not be injected, such as a failover without a majority.
         """
-        self._nodes._use_injector("release", self._id)
+        self._nodes._use_injector(Injector.release, self._id)
 
     def __enter__(self) -> Self:
         return self
@@ -643,8 +646,8 @@ class Lifecycle(Handle, ABC):
         return self._group.resolve_command(name)
 
     @supervised
-    def _use_injector(self, method: str, *args: object) -> Any:
-        return getattr(self._group.injector, method)(*args)
+    def _use_injector(self, method: Callable[Concatenate[Injector, P], T], *args: P.args, **options: P.kwargs) -> T:
+        return method(self._group.injector, *args, **options)
 
     @supervised
     def assert_failures_used(self) -> None:

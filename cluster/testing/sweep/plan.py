@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ..faults.injector import Rule, Step
 from ..faults.kinds import FAULTS
 from ..group import Lifecycle
-from .block import FaultBlock, Trial
+from .block import FaultBlock, Run, Trial
 from .watchdog import limit_time, reraise_thread_errors
 
 _NAMES_SHOWN_MAX = 12
@@ -122,7 +122,12 @@ class Sweep:
         self._always_fails = False
         self.result = SweepResult()
         self.is_done = False
-        self.block = FaultBlock(find_fixtures, None, candidates=options._list_candidates(), errors=())
+        self._run = Run(find_fixtures, None, candidates=options._list_candidates(), errors=())
+
+    @property
+    def block(self) -> FaultBlock:
+        """What the test gets in the current run."""
+        return FaultBlock(self._run)
 
     @property
     def is_recording(self) -> bool:
@@ -135,18 +140,18 @@ class Sweep:
         if self._timeout_s is None:
             yield
             return
-        with reraise_thread_errors(self.block._accept), limit_time(self._timeout_s, self._on_hang):
+        with reraise_thread_errors(self._run.accept), limit_time(self._timeout_s, self._on_hang):
             yield
 
     def _on_hang(self) -> None:
-        self.result.skipped += [str(each) for each in self._waiting if each.rule.fault == self.block.fault]
-        self._waiting = deque(each for each in self._waiting if each.rule.fault != self.block.fault)
-        self.block._end_fault()
+        self.result.skipped += [str(each) for each in self._waiting if each.rule.fault == self._run.fault]
+        self._waiting = deque(each for each in self._waiting if each.rule.fault != self._run.fault)
+        self._run.end_fault()
 
     def plan(self, duration_s: float) -> None:
         """End the first run, which has passed. Raise AssertionError if there is nothing to try."""
         __tracebackhide__ = True
-        if not (steps := sorted(self.block._steps, key=lambda each: each[1].time_ns)):
+        if not (steps := sorted(self._run.steps, key=lambda each: each[1].time_ns)):
             raise AssertionError("The test has no fault block. Put the code under test inside `with redis_faults:`.")
         self._timeout_s = round(duration_s) + self._options.timeout_s
         self.result.commands = sum(not step.is_handshake for _, step in steps)
@@ -182,7 +187,7 @@ class Sweep:
 
     def end_run(self, *, has_failed: bool) -> None:
         """Record the outcome of any run but the first."""
-        trial, request = self.block._trial, self.block._hit
+        trial, request = self._run.trial, self._run.hit
         if trial is None:
             self._always_fails, self.is_done = has_failed, True
             return
@@ -194,7 +199,7 @@ class Sweep:
         self._prepare_run(self._waiting.popleft() if self._waiting else None)
 
     def _prepare_run(self, trial: Trial | None) -> None:
-        self.block = FaultBlock(self._find_fixtures, trial, candidates=(), errors=(*self._options.errors,))
+        self._run = Run(self._find_fixtures, trial, candidates=(), errors=(*self._options.errors,))
 
     def describe_findings(self, format_replay: Callable[[str], str], failure: str) -> str:
         """Return the report, given the text of the first finding's failure."""
