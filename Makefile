@@ -84,8 +84,8 @@ kubernetes: build/kubernetes/bin/helm ## Install Helm and Kubernetes's control p
 lock: ## Update the pinned development dependencies in constraints.txt
 	scripts/lock $(PYTHON)
 
-bench: $(BIN)/.bench valkey-9 build/traffic/.recorded ## Regenerate docs/reference/benchmarks.md, or print a part [ARGS="--section memory"]
-	$(BIN)/python -m tests.bench --redis build/redis-8/bin/redis-server --traffic build/traffic \
+bench: $(BIN)/.bench valkey-9 build/traffic/.recorded build/newest/.installed ## Regenerate docs/reference/benchmarks.md, or print a part [ARGS="--section memory"]
+	$(BIN)/python -m tests.bench --redis build/redis-8/bin/redis-server --traffic build/traffic --python build/newest/bin/python \
 		--valkey build/valkey-9/bin/valkey-server $(or $(ARGS),--output docs/reference/benchmarks.md)
 
 .PHONY: endurance
@@ -182,6 +182,11 @@ build/traffic/.recorded: scripts/record_traffic.py | build/redis-8/bin/redis-ser
 	$(PYTHON) -m venv build/traffic/venv
 	build/traffic/venv/bin/pip install --quiet bullmq==3.4.4 celery==5.7.0 django==5.2.20 hiredis packaging rq==3.1.0
 	build/traffic/venv/bin/python $< build/redis-8/bin/redis-server build/traffic
+	touch $@
+
+build/newest/.installed: $(BUILD_INPUTS) constraints.txt | build/pythons/$(lastword $(PYTHONS))/bin/python
+	$| -m venv $(@D)
+	$(@D)/bin/pip install --quiet --constraint constraints.txt -e '.[all]'
 	touch $@
 
 build/old-releases/.installed: | $(BIN)/.pip

@@ -6,9 +6,10 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
+from typing import TypeVar
 
 import click
 from pyredis_cluster.errors import OperatorError
@@ -23,6 +24,7 @@ from .clients.measure import measure_clients
 from .durability import measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
 from .fault_sweep import measure_fault_sweeps
+from .fixtures import measure_fixture
 from .large_cluster import measure_large_cluster
 from .resources import (
     measure_idle,
@@ -36,15 +38,17 @@ from .resources import (
     measure_workload,
 )
 from .sentinel import measure_sentinels
-from .servers import Programs, Samples, run_server
+from .servers import Programs, Samples, Server, run_server
 from .sizes import measure_sizes
 from .sweep import CALLS, SIZES
 from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PATTERNS, PRODUCTION_WORKLOADS, WORKLOADS
 
+T = TypeVar("T")
+
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
-    *("patterns", "light-load", "fault-sweep"),
+    *("patterns", "light-load", "fixtures", "fault-sweep"),
     *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
@@ -57,6 +61,7 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 @click.command()
 @click.option("--redis", type=_FILE, required=True, help="redis-server, next to redis-benchmark and redis-cli.")
 @click.option("--valkey", type=_FILE, required=True, help="valkey-server.")
+@click.option("--python", type=_FILE, help="Another Python with this package, which gets a column in the CPU tables.")
 @click.option("--section", "sections", multiple=True, type=click.Choice(SECTIONS), help="Run only this. Repeatable.")
 @click.option("--only", default="", metavar="REGEX", help="Measure only the workloads and commands with such a name.")
 @click.option("--client", "libraries", multiple=True, type=click.Choice(LIBRARIES), help="Only this one. Repeatable.")
@@ -75,6 +80,7 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 def bench(
     redis: Path, valkey: Path, sections: tuple[str, ...], only: str, traffic: Path | None, rounds: int,
     libraries: tuple[str, ...], elements: int, documents: int, embeddings: Path | None, output: Path | None,
+    python: Path | None,
 ) -> None:  # fmt: skip
     """Compare pyredis-node with Redis and Valkey, and print the results as Markdown."""
     if not IS_LINUX:
@@ -85,15 +91,20 @@ def bench(
         report.VALKEY: [str(valkey.absolute())],
     }
     captures = {path.stem: path.read_bytes() for path in sorted(traffic.glob("*.resp"))} if traffic else {}
-    page = []
+    page, chosen = [], sections or SECTIONS
     tools, chart = redis.absolute().parent, output.with_suffix(".svg") if output else None
     try:
-        texts = _run_sections(programs, tools, sections or SECTIONS, only, captures, rounds, chart)
-        if "commands" in (sections or SECTIONS):
+        compared = programs | (_describe_node(python) if python else {})
+        texts = chain(
+            [_introduce(programs, rounds)],
+            _run_cpu_sections(compared, chosen, only=only, captures=captures, rounds=rounds, chart=chart),
+            _run_other_sections(programs, chosen, only=only, tools=tools, rounds=rounds),
+        )
+        if "commands" in chosen:
             texts = chain(texts, _run_sweep(programs, only, elements, rounds, output))
-        if "search" in (sections or SECTIONS):
+        if "search" in chosen:
             texts = chain(texts, _run_search(programs, documents, embeddings, rounds))
-        if "clients" in (sections or SECTIONS):
+        if "clients" in chosen:
             texts = chain(texts, _run_clients(programs, only, libraries or LIBRARIES, rounds))
         for text in texts:
             click.echo(text)
@@ -105,34 +116,52 @@ def bench(
         output.write_text(report.replace_sections(kept, page[1:]), encoding="utf-8")
 
 
-def _run_sections(
-    programs: Programs, tools: Path, sections: tuple[str, ...], only: str, captures: dict[str, bytes], rounds: int,
-    chart: Path | None,
-) -> Iterator[str]:  # fmt: skip
-    def select(names: Iterable[str]) -> list[str]:
-        return [name for name in names if re.search(only, name, re.IGNORECASE)]
+def _describe_node(python: Path) -> dict[str, list[str]]:
+    """Return the name and the command line of a node under another Python."""
+    name = subprocess.check_output([python, "--version"], text=True).strip()
+    return {f"{report.OURS} on {name}": [str(python.absolute()), "-m", "pyredis_cluster.node"]}
 
-    info, empty_bytes, timeouts_ms = {}, {}, {}
+
+def _select(names: Iterable[str], only: str) -> list[str]:
+    return [name for name in names if re.search(only, name, re.IGNORECASE)]
+
+
+def _read_each(programs: Programs, read: Callable[[Server], T]) -> dict[str, T]:
+    """Start each server, and return what `read` finds there."""
+    found = {}
     for name, program in programs.items():
         with run_server(program) as server:
-            info[name], empty_bytes[name] = server.info(), server.rss_bytes()
-            timeouts_ms[name] = server.link.call("CONFIG", "GET", "cluster-node-timeout")[1].decode()
-    yield report.render_introduction(info, rounds)
+            found[name] = read(server)
+    return found
 
-    if "workloads" in sections and select([*WORKLOADS, *captures]):
-        results = {name: measure_workload(programs, WORKLOADS[name], rounds) for name in select(WORKLOADS)}
-        results |= {name: measure_traffic(programs, captures[name], rounds) for name in select(captures)}
+
+def _introduce(programs: Programs, rounds: int) -> str:
+    return report.render_introduction(_read_each(programs, Server.info), rounds)
+
+
+def _run_cpu_sections(
+    programs: Programs, sections: tuple[str, ...], *, only: str, captures: dict[str, bytes], rounds: int,
+    chart: Path | None,
+) -> Iterator[str]:  # fmt: skip
+    if "workloads" in sections and _select([*WORKLOADS, *captures], only):
+        results = {name: measure_workload(programs, WORKLOADS[name], rounds) for name in _select(WORKLOADS, only)}
+        results |= {name: measure_traffic(programs, captures[name], rounds) for name in _select(captures, only)}
         yield report.render_workloads(results)
         if chart is not None:
             chart.write_text(report.render_workload_chart(results), encoding="utf-8")
-    if "patterns" in sections and (names := select(PATTERNS)):
+    if "patterns" in sections and (names := _select(PATTERNS, only)):
         yield report.render_patterns({name: measure_pattern(programs, PATTERNS[name], rounds) for name in names})
-    if "production" in sections and (names := select(PRODUCTION_WORKLOADS)):
+    if "production" in sections and (names := _select(PRODUCTION_WORKLOADS, only)):
         results = {name: measure_workload(programs, WORKLOADS[name], rounds, production=True) for name in names}
         yield report.render_production(results, measure_idle(programs))
     if "light-load" in sections:
         yield report.render_light_load(measure_clients(programs, ["1 thread"], ["redis-py"], rounds=rounds)["1 thread"])
-    if "latency" in sections and (names := select(PRODUCTION_WORKLOADS)):
+
+
+def _run_other_sections(
+    programs: Programs, sections: tuple[str, ...], *, only: str, tools: Path, rounds: int
+) -> Iterator[str]:
+    if "latency" in sections and (names := _select(PRODUCTION_WORKLOADS, only)):
         yield report.render_latency(
             {name: measure_latency(programs, report.REDIS, WORKLOADS[name], rounds) for name in names}
         )
@@ -147,19 +176,22 @@ def _run_sections(
         }
         mix = [WORKLOADS[name] for name in PRODUCTION_WORKLOADS]
         mixed_bytes = {name: measure_mixed_memory(program, mix) for name, program in programs.items()}
-        yield report.render_memory(empty_bytes, sizes, mixed_bytes)
+        yield report.render_memory(_read_each(programs, Server.rss_bytes), sizes, mixed_bytes)
     if "failover" in sections:
         count = min(rounds, SLOW_ROUNDS_MAX)
         outages: dict[str, Samples] = {}
         for fault in FAULTS:
             trials = [measure_failover(programs, str(tools / "redis-cli"), fault) for _ in range(count)]
             outages[fault.name] = {name: [trial[name] for trial in trials] for name in programs}
+        timeouts_ms = _read_each(programs, lambda server: server.read_setting("cluster-node-timeout"))
         yield report.render_failover(outages, timeouts_ms, count)
     if "large-cluster" in sections:
         commands = {report.OURS: NodeCommand(), report.REDIS: NodeCommand(tuple(programs[report.REDIS]), False)}
         yield report.render_large_cluster({name: dict(measure_large_cluster(each)) for name, each in commands.items()})
     if "catalog" in sections:
         yield report.render_catalog(dict(measure_catalog()))
+    if "fixtures" in sections:
+        yield report.render_fixture(*measure_fixture(rounds))
     if "fault-sweep" in sections:
         yield report.render_fault_sweep([*measure_fault_sweeps(min(rounds, SLOW_ROUNDS_MAX))])
     if "sentinel" in sections:
@@ -170,7 +202,7 @@ def _run_sections(
     if "durability" in sections:
         loads = measure_throughput(programs[report.OURS], programs[report.REDIS], rounds)
         yield report.render_durability(loads, measure_pauses(programs[report.OURS], min(rounds, SLOW_ROUNDS_MAX)))
-    if "bulk" in sections and (names := select(bulk.DATA_SETS)):
+    if "bulk" in sections and (names := _select(bulk.DATA_SETS, only)):
         pair = {name: programs[name] for name in (report.OURS, report.VALKEY)}  # Redis lacks CLUSTER MIGRATESLOTS.
         yield report.render_bulk(
             {name: bulk.measure_bulk(pair, report.OURS, report.VALKEY, bulk.DATA_SETS[name]) for name in names}
@@ -181,7 +213,7 @@ def _run_sections(
 
 def _run_sweep(programs: Programs, only: str, elements: int, rounds: int, page: Path | None) -> Iterator[str]:
     pair = {name: programs[name] for name in (report.OURS, report.REDIS)}  # Valkey lacks some of the commands.
-    calls = {letter: [call for call in each if re.search(only, call, re.IGNORECASE)] for letter, each in CALLS.items()}
+    calls = {letter: _select(each, only) for letter, each in CALLS.items()}
     sizes = [size for size in SIZES if size <= elements]
     if results := measure_sizes(pair, calls, sizes, min(rounds, SLOW_ROUNDS_MAX)):
         chart = page.with_name(f"{page.stem}-sizes.svg") if page else None
@@ -201,7 +233,7 @@ def _run_search(programs: Programs, documents: int, embeddings: Path | None, rou
 
 def _run_clients(programs: Programs, only: str, libraries: tuple[str, ...], rounds: int) -> Iterator[str]:
     pair = {name: programs[name] for name in (report.OURS, report.REDIS)}
-    if names := [name for name in load.WORKLOADS if re.search(only, name, re.IGNORECASE)]:
+    if names := _select(load.WORKLOADS, only):
         yield report.render_clients(measure_clients(pair, names, libraries, rounds=rounds))
 
 

@@ -11,7 +11,7 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import catalog, durability, fault_sweep, indexes, large_cluster, sentinel, sizes, timeseries
+from . import catalog, durability, fault_sweep, fixtures, indexes, large_cluster, sentinel, sizes, timeseries
 from .chart import Line, render_chart, render_panels
 from .clients import libraries, load
 from .clients.measure import SHARDS, Results
@@ -89,7 +89,7 @@ metadata but no eviction. Clients have the ACL rules `{APPLICATION_RULES}`. The 
 
 {_cpu_table(results)}
 
-An idle primary uses this share of a core: {", ".join(f"{name} {idle_shares[name]:.2%}" for name in SERVERS)}.
+An idle primary uses this share of a core: {", ".join(f"{share:.2%} ({name})" for name, share in idle_shares.items())}.
 """
 
 
@@ -289,6 +289,17 @@ Six nodes have {catalog.USERS:,} users and {catalog.INDEXES} indexes. A change l
 """
 
 
+def render_fixture(tests_ms: list[float], idle_shares: list[float]) -> str:
+    rows = [["One more test, ms", _spread(tests_ms, ".0f")], ["Idle, of a core", _spread(idle_shares, ".1%")]]
+    return f"""## The cluster fixture
+
+Each test resets a running cluster of six nodes, connects with redis-py, and writes and reads {fixtures.KEYS} keys.
+The CPU time includes the nodes and the test's own process.
+
+{_table(["", "CPU"], rows)}
+"""
+
+
 def render_fault_sweep(results: Iterable[tuple[str, int, list[float]]]) -> str:
     rows = [[label, str(runs), _spread(durations_s, ".1f")] for label, runs, durations_s in results]
     return f"""## Fault sweep
@@ -462,12 +473,13 @@ def _cpu_table(results: Mapping[str, CpuSamples]) -> str:
     """Render Redis's time and the other servers' ratios to it, at each pipeline depth."""
     header, means = [""], ["**Geometric mean**"]
     rows = {label: [label] for label in results}
-    for depth in next(iter(results.values())):
-        header += [f"{'No pipelining' if depth == 1 else f'Pipelines of {depth}'}: Redis, µs", OURS, VALKEY]
+    for depth, first in next(iter(results.values())).items():
+        others = sorted(first.keys() - {REDIS}, key=str.lower)
+        header += [f"{'No pipelining' if depth == 1 else f'Pipelines of {depth}'}: Redis, µs", *others]
         means.append("")
         for label, row in rows.items():
             row.append(f"{median(results[label][depth][REDIS]):.1f}")
-        for name in (OURS, VALKEY):
+        for name in others:
             ratios = {label: _ratios(results[label][depth], name) for label in results}
             means.append(f"**{geometric_mean(map(median, ratios.values())):.2f}{_TIMES}**")
             for label, row in rows.items():

@@ -42,6 +42,9 @@ class Server:
     def info(self) -> dict[str, str]:
         return parse_info(self.link.text("INFO"))
 
+    def read_setting(self, name: str) -> str:
+        return str(self.link.call("CONFIG", "GET", name)[1].decode())
+
     def cpu_ns(self) -> int:
         return read_cpu_ns(self.process.pid)
 

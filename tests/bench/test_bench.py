@@ -17,7 +17,7 @@ from pyredis_cluster.client.protocol.resp import encode_commands, to_args
 from pyredis_cluster.errors import LaunchError, OperatorError
 from pyredis_cluster.node.commands.table import discover
 
-from tests.bench import bulk, durability, report, resources, sizes, sweep
+from tests.bench import bulk, durability, fixtures, report, resources, sizes, sweep
 from tests.bench.chart import render_chart
 from tests.bench.clients import libraries
 from tests.bench.clients.measure import measure_clients
@@ -95,6 +95,14 @@ def test_workload_is_measured(production: bool) -> None:
     results = resources.measure_workload(PROGRAMS, WORKLOADS["Lock"], rounds=2, production=production)
     assert [len(samples[report.OURS]) for samples in results.values()] == [2, 2]
     assert min(results[32][report.OURS]) > 0
+
+
+def test_fixture_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fixtures, "TESTS", 2)
+    monkeypatch.setattr(fixtures, "IDLE_S", 0.5)
+    tests_ms, idle_shares = fixtures.measure_fixture(rounds=1)
+    assert f"| One more test, ms | {tests_ms[0]:.0f}" in report.render_fixture(tests_ms, idle_shares)
+    assert tests_ms[0] > 0
 
 
 def test_pattern_is_measured() -> None:
