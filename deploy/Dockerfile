@@ -1,8 +1,8 @@
 # An image with the node and the CLI. Build it with: docker build -f deploy/Dockerfile -t pyredis-cluster .
 # It expects the secrets of docs/guides/deployment.md in /etc/pyredis. For any other node, use --entrypoint pyredis-node.
 # Use `docker run --init`. Without it, a SIGTERM is lost in the moment in which the shell or `env` starts.
-# This file has been built by podman, but never by the Docker engine.
-FROM python:3.12-slim AS build
+# This file has been built by podman with an older Python, but never by the Docker engine.
+FROM python:3.14-slim AS build
 # pip builds the C extension if it finds a compiler, and silently skips it otherwise.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 WORKDIR /source
@@ -16,7 +16,7 @@ RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir '
 RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server.data_node; \
     from pyredis_cluster.node.native.binding import native, describe_extension; assert native, describe_extension()"
 
-FROM python:3.12-slim
+FROM python:3.14-slim
 RUN useradd --system --uid 10001 --home-dir /data --create-home pyredis
 COPY --from=build /opt/pyredis /opt/pyredis
 COPY deploy/conf/cluster-node.conf deploy/start-node.sh /opt/pyredis/
