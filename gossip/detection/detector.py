@@ -278,7 +278,7 @@ class Detector:
             self._probe_next_in_round()
 
     def align_probes(self) -> None:
-        """Probe at multiples of the period, which shares the wakeups with the cron and with other nodes of the host."""
+        """Probe at multiples of the period, which lets the nodes of a host share their wakeups."""
         period_ms = self._config.probe_period_ms
         self.next_probe_at_ms = (self._clock.now_ms // period_ms + 1) * period_ms
 

@@ -59,6 +59,7 @@ Branches = tuple[Branch, ...]
 
 
 @lru_cache(maxsize=1)  # Every write to the AOF asks for it.
+@lru_cache(maxsize=1)  # Each write to the AOF asks for the current branches.
 def encode_branches(branches: Branches) -> bytes:
     return "/".join("-".join(map(str, branch)) for branch in branches).encode()
 
