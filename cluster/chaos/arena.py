@@ -20,7 +20,8 @@ from ..admin.waiting import describe_unready, wait_for, wait_until_members
 from ..diagnostics.check import plan_repairs
 from ..errors import OperatorError
 from ..local import processes
-from ..local.launcher import CONFIG_NAME, LaunchedCluster, LaunchedNode
+from ..local.directory import CONFIG_NAME
+from ..local.launcher import LaunchedCluster, LaunchedNode
 from .clients import DirectClient, Request
 from .firewall import Firewall, source_address
 from .history import History, Incident, LossWindow

@@ -28,7 +28,7 @@ from ..admin.plan import Address, Move
 from ..admin.topology import Member, parse_info
 from ..admin.waiting import describe_unready, wait_for, wait_until_members
 from ..errors import NodeUnreachable, OperatorError
-from ..local.launcher import CATALOG_NAME, CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
+from ..local.directory import CATALOG_NAME, CONFIG_NAME, LOG_NAME, NODES_FILE_NAME
 from ..local.processes import STOP_TIMEOUT_S
 from ..local.rolling_restart import rolling_restart
 from ..resharding.migrate_keys import finish_slot, move_keys, move_slot, open_slot

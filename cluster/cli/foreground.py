@@ -12,7 +12,8 @@ from .._util import interrupts
 from .._util.invocation import format_command
 from ..diagnostics.render import shard_color
 from ..errors import DirectoryLocked, LaunchError
-from ..local.launcher import LaunchedCluster, directory_arguments
+from ..local.directory import directory_arguments
+from ..local.launcher import LaunchedCluster
 from ..local.logs import Entry, Logs
 
 foreground_option = click.option(

@@ -20,7 +20,8 @@ from ..admin.connections import Access, TlsFiles
 from ..admin.losses import Risk
 from ..admin.plan import Address
 from ..errors import OperatorError
-from ..local.launcher import DEFAULT_DIRECTORY, LaunchedCluster, NodeCommand
+from ..local.directory import DEFAULT_DIRECTORY
+from ..local.launcher import LaunchedCluster, NodeCommand
 from ..local.locate import find_cluster
 from ..local.target import Target
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from .._util.files import write_atomically
 from ..errors import OperatorError
-from ..local.launcher import make_private_directory, remove_private_directory
+from ..local.directory import make_private_directory, remove_private_directory
 from ..resharding.reshard import Goal
 
 

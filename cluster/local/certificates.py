@@ -6,11 +6,16 @@ It is not for production: the CA key is stored next to the certificates that it 
 from __future__ import annotations
 
 import ipaddress
+import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
+
+from pyredis_cluster.node.config.kinds import quote_argument
+
+from ..admin.connections import TlsFiles
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -131,3 +136,23 @@ def _alternative_name(host: str) -> x509.GeneralName:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
         return x509.DNSName(host)
+
+
+def make_certificates(directory: Path, *hosts: str) -> None:
+    """Create a directory with a CA, and with certificates for the nodes on `hosts` and for their clients."""
+    directory.mkdir(mode=0o700)
+    authority = Authority(directory)
+    authority.issue("node", ["localhost", "127.0.0.1", "::1", *hosts, socket.gethostname()])
+    authority.issue("client")
+
+
+def client_tls_files(directory: Path) -> TlsFiles:
+    """Return the client's files in a directory of `make_certificates`."""
+    return TlsFiles(str(directory / "ca.crt"), str(directory / "client.crt"), str(directory / "client.key"))
+
+
+def tls_directives(directory: Path) -> list[tuple[str, str]]:
+    """Return the directives that make a node use a directory of `make_certificates`."""
+    files = {"cert-file": "node.crt", "key-file": "node.key", "ca-cert-file": "ca.crt"}
+    paths = [(f"tls-{name}", quote_argument(str(directory / file))) for name, file in files.items()]
+    return [("tls-cluster", "yes"), ("tls-replication", "yes"), ("tls-check-hostname", "yes"), *paths]

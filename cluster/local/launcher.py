@@ -5,31 +5,22 @@ The directory can be moved or copied: each node runs in its own subdirectory, an
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
-import re
 import secrets
 import shutil
-import socket
-import time
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from itertools import count
 from pathlib import Path
 from typing import Any
 
-from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
 from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.cluster.catalog.model import SETTING, USERS, Catalog, Change, Holding, Writes
-from pyredis_cluster.node.config.kinds import quote_argument
-from pyredis_cluster.node.config.table import PATH_LINES
-from pyredis_cluster.node.protocol.quoting import split_args
 
 from .._util import interrupts
 from .._util.files import write_atomically
@@ -38,71 +29,50 @@ from .._util.terminal import counted
 from ..admin.acl import Login
 from ..admin.connections import Access, AdminConnection, TlsFiles
 from ..admin.plan import Address, ShardLayout
-from ..admin.settings import canonical_name
 from ..admin.topology import Member
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
-from ..errors import DirectoryLocked, LaunchError, NodeRefused, NodeUnreachable
+from ..errors import LaunchError, NodeRefused, NodeUnreachable
 from . import processes, registry
-from .certificates import Authority
+from .certificates import client_tls_files, make_certificates, tls_directives
+from .config_file import (
+    check_setting,
+    format_config,
+    make_setting_movable,
+    unpin_config,
+    unquote,
+    with_values,
+)
+from .directory import (
+    CLUSTER_FROM_NODE,
+    CONFIG_NAME,
+    DESCRIPTION_NAME,
+    LOG_NAME,
+    NODES_FILE_NAME,
+    PID_NAME,
+    SCALE_PLAN_NAME,
+    SECRET_NAME,
+    TLS_NAME,
+    directory_arguments,
+    lock_directory,
+    make_private_directory,
+    remove_private_directory,
+)
 from .fork_server import ForkServer, Launch
-from .logs import Logs
 from .ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, reachable_host, require_free_ports
 from .processes import ProcessHandle
 from .sentinel import plan_group, select_settings
+from .shutdown import shut_down
+from .startup import NodeProbe, spawn_all, wait_until_serving
 
-DEFAULT_DIRECTORY = Path(".pyredis-cluster")
-DESCRIPTION_NAME = "cluster.json"
 DESCRIPTION_VERSION = 1
-SECRET_NAME = "cluster.secret"
-TLS_NAME = "tls"
-CONFIG_NAME = "redis.conf"
-NODES_FILE_NAME = "nodes.conf"
-CATALOG_NAME = NODES_FILE_NAME + store.SUFFIX
 DATABASES = 16
 """The default of a standalone server. All databases except 0 are unsharded."""
-LOG_NAME = "node.log"
-PID_NAME = "node.pid"
-SCALE_PLAN_NAME = "scale.json"
-IGNORE_NAME = ".gitignore"
-IGNORE_TEXT = "# Made by pyredis-cluster: data, logs and the secret of a local cluster.\n*\n"
-_CLUSTER_FROM_NODE = Path(os.pardir)
-
 NODES_MAX = 1_000
 PORTS_TRIED_MAX = 100
 SECRET_BYTES = 32
 NODE_ID_BYTES = 20
 LOCK_TIMEOUT_S = 30.0
-_LOCK_POLL_S = 0.05
-START_TIMEOUT_S = 30.0
-LOAD_TIMEOUT_S = 3600.0
-_START_POLL_S = 0.01
-_LOGIN_RETRY_S = 0.2
-_START_CALL_TIMEOUT_MS = 1_000.0
-SHUTDOWN_TIMEOUT_S = 300.0
-SHUTDOWN_RETRY_S = 1.0
-SHUTDOWN_ATTEMPTS = 10
-_SHUTDOWN_REFUSED = "Errors trying to shut down the server"
-_SHUTDOWN_COMPLETE = "is now ready to exit"
-_LOG_TAIL_LINES = 12
 _ANNOUNCED_HOSTS = ("cluster-announce-hostname", "cluster-announce-ip", "replica-announce-ip")
-# The launcher sets these directives, so a user's settings cannot.
-RESERVED_DIRECTIVES = frozenset(
-    {
-        "port",
-        "tls-port",
-        "tls-cluster",
-        "bind",
-        "dir",
-        "daemonize",
-        "pidfile",
-        "include",
-        "cluster-enabled",
-        "cluster-config-file",
-        "cluster-secret-file",
-        "cluster-witness",
-        "gateway-port",
-    }
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,32 +106,6 @@ class LaunchedNode:
     @property
     def alive(self) -> bool:
         return self.process is not None and processes.is_alive(self.process)
-
-
-class _StoppingNode:
-    """The files that show how a node's shutdown ends. It is not our child, so its exit status is unavailable."""
-
-    def __init__(self, process: ProcessHandle, directory: Path) -> None:
-        if not directory.exists():  # It was renamed while this command was running.
-            directory = processes.read_cwd(process) or directory
-        self.process = process
-        self.log_path = _find_log(directory)
-        self._pid_path = directory / PID_NAME
-        self._had_pid_file = self._has_pid_file()
-
-    def _has_pid_file(self) -> bool:
-        with suppress(OSError, ValueError):
-            return int(self._pid_path.read_text()) == self.process.pid
-        return False
-
-    def read_log_tail(self) -> str:
-        return processes.log_tail(self.log_path, _LOG_TAIL_LINES)
-
-    def has_exited_cleanly(self) -> bool:
-        """Return whether it has removed its PID file or, if that was already missing, has logged its exit."""
-        if self._had_pid_file:
-            return not self._has_pid_file()
-        return bool(re.search(rf"^{self.process.pid}:.*{_SHUTDOWN_COMPLETE}", self.read_log_tail(), re.MULTILINE))
 
 
 @dataclass(slots=True)
@@ -230,7 +174,7 @@ class LaunchedCluster:
             DirectoryLocked: If another command holds the lock, with `wait` for longer than LOCK_TIMEOUT_S.
             LaunchError: If the cluster has been destroyed.
         """
-        with _lock_directory(self.directory, LOCK_TIMEOUT_S if wait else 0):
+        with lock_directory(self.directory, LOCK_TIMEOUT_S if wait else 0):
             self.reload()
             yield
 
@@ -297,7 +241,7 @@ class LaunchedCluster:
         """The default user's password, if any."""
         if self.changed_password is not None:
             return self.changed_password or None
-        return _unquote(dict(self.settings).get("requirepass", "")) or None
+        return unquote(dict(self.settings).get("requirepass", "")) or None
 
     @property
     def tls_files(self) -> TlsFiles | None:
@@ -370,7 +314,7 @@ class LaunchedCluster:
         except FileExistsError:
             raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
         node = LaunchedNode(port, chosen_gateway_port=gateway_port, is_sentinel=sentinel)
-        template = self if login is None else replace(self, settings=_with_values(self.settings, login))
+        template = self if login is None else replace(self, settings=with_values(self.settings, login))
         write_atomically(directory / CONFIG_NAME, template._config_text(node, witness=witness), 0o600)
         self.nodes.append(node)
         return node
@@ -383,11 +327,6 @@ class LaunchedCluster:
         if writes:
             saved = Holding(Catalog().apply(Change(1, "", writes)))
             store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved)
-
-    def _read_catalog_version(self, node: LaunchedNode) -> int:
-        with suppress(OSError, ValueError):
-            return store.read_saved(self.node_directory(node.port) / CATALOG_NAME).catalog.stamp.version
-        return 0
 
     def remove_node(self, node: LaunchedNode) -> None:
         """Stop a node that has left the cluster, and delete its directory."""
@@ -440,7 +379,7 @@ class LaunchedCluster:
         port = node.port
         directives = [
             *([("port", "0"), ("tls-port", str(port))] if self.tls else [("port", str(port))]),
-            *(tls_directives(_CLUSTER_FROM_NODE / TLS_NAME) if self.tls else []),
+            *(tls_directives(CLUSTER_FROM_NODE / TLS_NAME) if self.tls else []),
             ("bind", self.bind),
         ]
         if not self.standalone:
@@ -449,7 +388,7 @@ class LaunchedCluster:
             directives.append(("cluster-witness", "yes"))
         if self.command.takes_secret and not self.standalone:
             directives += [
-                ("cluster-secret-file", str(_CLUSTER_FROM_NODE / SECRET_NAME)),
+                ("cluster-secret-file", str(CLUSTER_FROM_NODE / SECRET_NAME)),
                 ("cluster-databases", str(DATABASES)),
                 ("cluster-unsharded-databases", f"1-{DATABASES - 1}"),
                 ("gateway-port", str(node.gateway_port)),
@@ -483,12 +422,13 @@ class LaunchedCluster:
         ]
         try:
             # An unrecorded process could never be stopped.
-            with interrupts.deferred(), self._spawn_all(launches) as spawned:
+            with interrupts.deferred(), spawn_all(launches, self.command.argv, self.fork_server) as spawned:
                 for node, process in zip(starting, spawned, strict=True):
                     node.process = process
                 self.save()
+            probes = self._probe_nodes(access)
             for node in starting:
-                self._wait_until_serving(node, access)
+                wait_until_serving(probes[node.port], probes.values())
         except BaseException:
             processes.kill([node.process for node in new if node.process is not None])
             raise
@@ -497,78 +437,30 @@ class LaunchedCluster:
         """Make a node's config file usable wherever the directory is now, and return it. Raises LaunchError."""
         path = self.node_directory(node.port) / CONFIG_NAME
         try:
-            _unpin_config(path)
+            unpin_config(path)
         except OSError as error:
             raise LaunchError(f"cannot use {path}: {error.strerror}") from error
         return path
 
     def _require_no_running_copy(self, access: Access) -> None:
         """Keep the nodes of two copies from forming one cluster, as they have the same IDs, ports and secret."""
-        for node in self.nodes:
-            if node.process is None or node.alive:
+        for port, probe in self._probe_nodes(access).items():
+            if probe.is_alive():
                 continue
-            connection = AdminConnection(
-                Address(self.host, node.port), replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
-            )
-            with connection, suppress(NodeUnreachable, NodeRefused):
-                if connection.text("CLUSTER", "MYID") == self._read_node_id(node):
+            with probe.connect() as connection, suppress(NodeUnreachable, NodeRefused):
+                if connection.text("CLUSTER", "MYID") == self._read_node_id(self.node_at(port)):
                     raise LaunchError(
-                        f"another copy of the cluster in {self.directory} is running on port {node.port}. "
+                        f"another copy of the cluster in {self.directory} is running on port {port}. "
                         f"Stop it first. Run `{format_command('list')}` to find it."
                     )
 
-    @contextmanager
-    def _spawn_all(self, launches: Sequence[Launch]) -> Iterator[list[ProcessHandle]]:
-        """Yield new processes, which survive only if the context succeeds."""
-        spawned: list[ProcessHandle] = []
-        try:
-            if self.command.argv:
-                spawned.extend(map(self._spawn_program, launches))
-                yield spawned
-                return
-            server = nullcontext(self.fork_server) if self.fork_server else ForkServer()
-            with server as forks, forks.spawn_all(launches) as spawned:
-                yield spawned
-        except LaunchError:
-            processes.kill(spawned)
-            raise
-
-    def _spawn_program(self, launch: Launch) -> ProcessHandle:
-        try:
-            return processes.spawn([*self.command.argv, *launch.arguments], launch.log_path, cwd=launch.cwd)
-        except OSError as error:
-            raise LaunchError(f"cannot run {self.command.argv[0]}: {error.strerror}") from error
-
-    def _wait_until_serving(self, node: LaunchedNode, access: Access) -> None:
-        started = answered = time.monotonic()
-        short = replace(access, timeout_ms=_START_CALL_TIMEOUT_MS)
-        while True:
-            connection = AdminConnection(Address(self.host, node.port), short)
-            version = self._read_catalog_version(node)
-            try:
-                if self._is_serving(node, connection):
-                    return
-                answered = time.monotonic()
-            except NodeUnreachable:
-                pass
-            except NodeRefused:  # It may have missed a change of the password.
-                if not (ahead := [each for each in self.nodes if self._read_catalog_version(each) > version]):
-                    raise
-                if not any(each.alive for each in ahead):
-                    return
-                time.sleep(_LOGIN_RETRY_S)
-            finally:
-                connection.close()
-            if not node.alive:
-                raise LaunchError(self._describe_failed_start(node.port))
-            if answered - started >= LOAD_TIMEOUT_S:
-                raise LaunchError(f"the node on port {node.port} is still loading after {LOAD_TIMEOUT_S:.0f} s")
-            if time.monotonic() - answered >= START_TIMEOUT_S:
-                raise LaunchError(
-                    f"the node on port {node.port} did not respond within {START_TIMEOUT_S:.0f} s. "
-                    f"End of {self.log_path(node.port)}:\n{self._tail(node.port)}"
-                )
-            time.sleep(_START_POLL_S)
+    def _probe_nodes(self, access: Access) -> dict[int, NodeProbe]:
+        """Return a probe for each node that has ever been started, by port."""
+        return {
+            node.port: NodeProbe(Address(self.host, node.port), access, node.process, self.node_directory(node.port))
+            for node in self.nodes
+            if node.process is not None
+        }
 
     def wait_until_ready(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
         """Wait until all nodes are healthy, agree and are in sync. Return them, or raise ClusterUnready."""
@@ -578,26 +470,6 @@ class LaunchedCluster:
         finally:
             for connection in connections:
                 connection.close()
-
-    def _is_serving(self, node: LaunchedNode, connection: AdminConnection) -> bool:
-        """Return whether the node's own process answers and has loaded its data."""
-        pong, server = connection.pipeline([("PING",), ("INFO", "server")])
-        if isinstance(pong, ResponseError) and pong.code == "BEHIND":  # Sentinel is about to make it a replica.
-            return True
-        if isinstance(pong, ResponseError) and not pong.message.startswith("LOADING"):
-            raise NodeRefused(connection.address, "PING", pong.message)
-        if isinstance(pong, ResponseError) or node.process is None:
-            return False
-        # Another process may have just taken the port, in which case ours is about to exit.
-        return isinstance(server, ResponseError) or f"process_id:{node.process.pid}\r\n".encode() in server
-
-    def _describe_failed_start(self, port: int) -> str:
-        tail = self._tail(port)
-        log = f"End of its log:\n{tail}" if tail else "Its log is empty."
-        return f"the node on port {port} exited during start-up. {log}"
-
-    def _tail(self, port: int) -> str:
-        return processes.log_tail(self.log_path(port), _LOG_TAIL_LINES)
 
     def describe_lost_directories(self) -> str | None:
         """If running nodes have lost their directories, name them and explain how to rescue their data."""
@@ -631,42 +503,7 @@ class LaunchedCluster:
                 running with its data. Also if a node exits without completing its shutdown.
         """
         self.require_directories()
-        stopping = {
-            node.port: _StoppingNode(node.process, self.node_directory(node.port))
-            for node in nodes
-            if node.process is not None and node.alive
-        }
-        logs = Logs({port: node.log_path for port, node in stopping.items()})
-        logs.skip_existing()
-        waiting = [node.process for node in stopping.values() if processes.terminate(node.process)]
-        refusals: Counter[int] = Counter()
-        deadline = time.monotonic() + SHUTDOWN_TIMEOUT_S
-        while (waiting := processes.wait_until_gone(waiting, SHUTDOWN_RETRY_S)) and time.monotonic() < deadline:
-            # A refusal may be temporary, as while a replica writes its first AOF.
-            for port in {entry.port for entry in logs.read_existing() if _SHUTDOWN_REFUSED in entry.text}:
-                refusals[port] += 1
-                if refusals[port] < SHUTDOWN_ATTEMPTS:
-                    processes.terminate(stopping[port].process)
-                elif stopping[port].process in waiting:
-                    waiting.remove(stopping[port].process)
-        self._require_clean_exits(stopping)
-
-    def _require_clean_exits(self, stopping: Mapping[int, _StoppingNode]) -> None:
-        running = [port for port, node in stopping.items() if processes.is_alive(node.process)]
-        problems = []
-        for port, node in stopping.items():
-            if port in running:
-                problems.append(f"node {port} is still running. Its log ends with:\n{node.read_log_tail()}")
-            elif not node.has_exited_cleanly():
-                problems.append(
-                    f"node {port} exited without confirming a clean shutdown, and may have lost unsaved data. "
-                    f"Its log ends with:\n{node.read_log_tail()}"
-                )
-        if running:
-            kill = format_command("kill", *running, *directory_arguments(self.directory))
-            problems.append(f"Fix the cause and try again, or discard the unsaved data with `{kill}`.")
-        if problems:
-            raise LaunchError("\n".join(problems))
+        shut_down({node.port: node.process for node in nodes if node.process and node.alive}, self.directory)
 
     def destroy(self) -> None:
         """Kill all nodes and delete the files that the launcher created."""
@@ -711,7 +548,7 @@ def prepare(
     gateway_ports = {ports[0]: first_gateway_port}
     for port in ports:
         require_free_ports(bind, port, gateway_ports.get(port), standalone=standalone)
-    movable = [_make_setting_movable(name, value, directory) for name, value in settings]
+    movable = [make_setting_movable(name, value, directory) for name, value in settings]
     cluster = LaunchedCluster(directory.absolute(), bind, movable, command=command, standalone=standalone, tls=tls)
     try:
         make_private_directory(directory)
@@ -747,78 +584,6 @@ def prepare(
     return cluster
 
 
-@contextmanager
-def _lock_directory(directory: Path, timeout_s: float) -> Iterator[None]:
-    """Lock the directory itself, so that `destroy` has no lock file to delete while others wait for it."""
-    try:
-        fd = os.open(directory, os.O_RDONLY)
-    except OSError as error:
-        raise LaunchError(f"cannot use {directory}: {error.strerror}") from error
-    try:
-        deadline = time.monotonic() + timeout_s
-        while True:
-            with suppress(BlockingIOError):
-                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            if time.monotonic() >= deadline:
-                raise DirectoryLocked(
-                    f"another command is changing the nodes in {directory}. Wait for it or interrupt it, and try again."
-                )
-            time.sleep(_LOCK_POLL_S)
-        yield
-    finally:
-        os.close(fd)
-
-
-def _with_values(settings: Sequence[tuple[str, str]], values: Mapping[str, str]) -> list[tuple[str, str]]:
-    kept = [(name, value) for name, value in settings if canonical_name(name) not in values]
-    return [*kept, *((name, quote_argument(value)) for name, value in values.items())]
-
-
-def make_movable(name: str, value: str, directory: Path) -> str:
-    """Return a directive's value, with a path in the project's folder made relative to a node's directory.
-
-    The project's folder is the parent of the cluster's `directory`. For one such as var/cluster, it is the working
-    directory.
-    """
-    if name.lower() not in PATH_LINES or not os.path.isabs(value):
-        return value
-    directory, path = directory.resolve(), Path(value).parent.resolve() / Path(value).name
-    is_nested = directory.name != DEFAULT_DIRECTORY.name and Path.cwd() in directory.parents[:-1]
-    if not path.is_relative_to(Path.cwd() if is_nested else directory.parent):
-        return value
-    return str(_CLUSTER_FROM_NODE / os.path.relpath(path, directory))
-
-
-def _make_setting_movable(name: str, quoted: str, directory: Path) -> tuple[str, str]:
-    value = _unquote(quoted)
-    movable = make_movable(name, value, directory)
-    return name, quoted if movable == value else quote_argument(movable)
-
-
-def _find_log(directory: Path) -> Path:
-    """Return the regular file that a node's `logfile` names, or else the file that has its output."""
-    with suppress(OSError):
-        config = {name.lower(): value for name, value in _read_config(directory / CONFIG_NAME)}
-        path = directory / _unquote(config.get("logfile", LOG_NAME))
-        if path.parent != Path("/dev") and path.is_file():
-            return path
-    return directory / LOG_NAME
-
-
-def _read_config(path: Path) -> list[tuple[str, str]]:
-    return [line.partition(" ")[::2] for line in map(os.fsdecode, path.read_bytes().splitlines())]
-
-
-def _unpin_config(path: Path) -> None:
-    """Remove the absolute `dir` that CONFIG REWRITE adds, and make the paths that move with it relative."""
-    lines = _read_config(path)
-    pinned = Path(_unquote(dict(lines).get("dir", "")))
-    if pinned.name == path.parent.name:
-        kept = [_make_setting_movable(name, value, pinned.parent) for name, value in lines if name != "dir"]
-        write_atomically(path, format_config(kept), 0o600)
-
-
 def require_no_cluster(directory: Path, create_options: Sequence[object] = ()) -> None:
     """Raise LaunchError if a directory already holds a cluster. The error suggests `create` with the options."""
     if (directory / DESCRIPTION_NAME).exists():
@@ -834,83 +599,6 @@ def _already_exists_error(directory: Path, create_options: Sequence[object] = ()
         f"To delete it: `{format_command('destroy', *where)}`\n"
         f"To create another one: `{format_command('create', *create_options, '--dir', unused, '--port', 0)}`"
     )
-
-
-def directory_arguments(directory: Path) -> tuple[object, ...]:
-    """Return the options that select a directory in a suggested command. The default one needs none."""
-    return () if directory.absolute() == DEFAULT_DIRECTORY.absolute() else ("--dir", directory)
-
-
-def make_certificates(directory: Path, *hosts: str) -> None:
-    """Create a directory with a CA, and with certificates for the nodes on `hosts` and for their clients."""
-    directory.mkdir(mode=0o700)
-    authority = Authority(directory)
-    authority.issue("node", ["localhost", "127.0.0.1", "::1", *hosts, socket.gethostname()])
-    authority.issue("client")
-
-
-def client_tls_files(directory: Path) -> TlsFiles:
-    """Return the client's files in a directory of `make_certificates`."""
-    return TlsFiles(str(directory / "ca.crt"), str(directory / "client.crt"), str(directory / "client.key"))
-
-
-def tls_directives(directory: Path) -> list[tuple[str, str]]:
-    """Return the directives that make a node use a directory of `make_certificates`."""
-    files = {"cert-file": "node.crt", "key-file": "node.key", "ca-cert-file": "ca.crt"}
-    paths = [(f"tls-{name}", quote_argument(str(directory / file))) for name, file in files.items()]
-    return [("tls-cluster", "yes"), ("tls-replication", "yes"), ("tls-check-hostname", "yes"), *paths]
-
-
-def make_private_directory(directory: Path) -> None:
-    """Create a directory, with a .gitignore unless the user already keeps other files in it."""
-    directory.mkdir(parents=True, exist_ok=True)
-    ignore = directory / IGNORE_NAME
-    if not ignore.exists() and (directory.name == DEFAULT_DIRECTORY.name or not any(directory.iterdir())):
-        ignore.write_text(IGNORE_TEXT)
-
-
-def remove_private_directory(directory: Path) -> None:
-    """Remove a directory unless it still holds a cluster or the user's files."""
-    if (directory / DESCRIPTION_NAME).exists():
-        return
-    ignore = directory / IGNORE_NAME
-    with suppress(OSError):
-        if ignore.read_text() == IGNORE_TEXT:
-            ignore.unlink()
-    with suppress(OSError):
-        directory.rmdir()
-
-
-def check_setting(name: str, value: str) -> None:
-    """Raise LaunchError if a setting is malformed or reserved."""
-    if name.lower() == "dir":
-        raise LaunchError(
-            "cannot set 'dir': each node gets a new directory. To keep data in your own, "
-            "use `pyredis_cluster.EmbeddedServer(directory)`, or `create --dir` on the command line."
-        )
-    if name.lower() in RESERVED_DIRECTIVES:
-        raise LaunchError(f"cannot set '{name}': the launcher sets it for each node")
-    if not re.fullmatch(r"[\w.-]+", name):
-        raise LaunchError(f"'{name}' is not the name of a directive")
-    if "\n" in value or "\r" in value:
-        raise LaunchError(f"the value of '{name}' must not contain a line break")
-
-
-def module_directive(source: str | os.PathLike[str]) -> tuple[str, str]:
-    """Return the directive that loads a module from a file or an import path, whatever the node's directory is."""
-    is_file = not isinstance(source, str) or source.endswith(".py") or os.sep in source
-    return "loadmodule", quote_argument(str(Path(source).absolute() if is_file else source))
-
-
-def format_config(directives: Iterable[tuple[str, str]]) -> str:
-    """Return the text of a redis.conf. The values must already be quoted."""
-    return "".join(f"{name} {value}".rstrip(" ") + "\n" for name, value in directives)
-
-
-def _unquote(text: str) -> str:
-    """Undo `quote_argument`. Return "" unless the text is exactly one argument."""
-    words = split_args(os.fsencode(text)) or []
-    return os.fsdecode(words[0]) if len(words) == 1 else ""
 
 
 def _node_to_json(node: LaunchedNode) -> dict[str, Any]:

@@ -12,7 +12,8 @@ from pathlib import Path
 from .._util.invocation import format_command
 from ..errors import LaunchError
 from . import registry
-from .launcher import DEFAULT_DIRECTORY, DESCRIPTION_NAME, LaunchedCluster, LaunchedNode, NodeCommand
+from .directory import DEFAULT_DIRECTORY, DESCRIPTION_NAME
+from .launcher import LaunchedCluster, LaunchedNode, NodeCommand
 
 _SUGGESTED_CLUSTERS_MAX = 3
 _PORT_DIGITS_MAX = 5

@@ -173,7 +173,7 @@ def kill(processes: Iterable[ProcessHandle]) -> None:
     wait_until_gone(killed, KILL_TIMEOUT_S)
 
 
-def log_tail(log_path: Path, lines: int) -> str:
+def log_tail(log_path: Path, lines: int = 12) -> str:
     """Return the last lines of a log, or "" if it cannot be read."""
     try:
         with log_path.open("rb") as log:

@@ -9,7 +9,8 @@ from statistics import median_high
 from .._util.files import write_atomically
 from ..admin.topology import Member, Topology
 from ..errors import LaunchError, PlanError
-from .launcher import NODES_MAX, SCALE_PLAN_NAME, LaunchedCluster
+from .directory import SCALE_PLAN_NAME
+from .launcher import NODES_MAX, LaunchedCluster
 from .ports import require_free_ports
 
 

@@ -13,7 +13,8 @@ from ..admin.plan import Address
 from ..admin.sentinel import GroupStatus, ProcessStatus, read_group
 from ..admin.topology import ClusterIdentity, Topology, read_topology
 from ..errors import LaunchError
-from .launcher import LaunchedCluster, LaunchedNode, directory_arguments
+from .directory import directory_arguments
+from .launcher import LaunchedCluster, LaunchedNode
 
 
 @dataclass(slots=True)

@@ -10,7 +10,9 @@ from ..admin.plan import Address
 from ..admin.waiting import wait_for
 from ..errors import LaunchError, OperatorError
 from ..local import processes
-from ..local.launcher import CONFIG_NAME, LOG_NAME, START_TIMEOUT_S, format_config
+from ..local.config_file import format_config
+from ..local.directory import CONFIG_NAME, LOG_NAME
+from ..local.startup import START_TIMEOUT_S
 from .workspace import get_workspace
 
 _LOG_TAIL_LINES = 12

@@ -35,15 +35,9 @@ from ..admin.sentinel import wait_for_group
 from ..admin.waiting import READY_TIMEOUT_S, wait_for
 from ..errors import NodeRefused, OperatorError
 from ..local import processes
-from ..local.launcher import (
-    LaunchedCluster,
-    NodeCommand,
-    client_tls_files,
-    make_certificates,
-    module_directive,
-    prepare,
-    tls_directives,
-)
+from ..local.certificates import client_tls_files, make_certificates, tls_directives
+from ..local.config_file import module_directive
+from ..local.launcher import LaunchedCluster, NodeCommand, prepare
 from ..local.ports import PortClaims
 from ..resharding.slot_keys import each_database
 from .faults.injector import Injector, Rule

@@ -18,8 +18,9 @@ from pathlib import Path
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.plan import plan_layout
+from pyredis_cluster.local.directory import CONFIG_NAME
 from pyredis_cluster.local.fork_server import ForkServer
-from pyredis_cluster.local.launcher import CONFIG_NAME, LaunchedCluster, NodeCommand, prepare
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from redis import RedisError
 
 from tests.support.probes import probe

@@ -17,7 +17,8 @@ from pathlib import Path
 import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
-from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, SECRET_NAME, LaunchedCluster
+from pyredis_cluster.local.directory import DEFAULT_DIRECTORY, SECRET_NAME
+from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.cluster.cli.test_cli import run
 from tests.support.clusters import start_nodes_in

@@ -16,7 +16,8 @@ import pytest
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.durability import wait_for_aof
-from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
+from pyredis_cluster.local.directory import DEFAULT_DIRECTORY
+from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.cluster.cli.conftest import in_empty_directory  # noqa: F401
 from tests.cluster.cli.test_cli import run, succeed

@@ -21,7 +21,7 @@ from ...admin.losses import Risk, require_allowed
 from ...admin.settings import apply_settings, canonical_name, is_node_local, persist_settings, read_settings
 from ...admin.topology import Member, Topology, on_each
 from ...errors import NodeRefused, NodeUnreachable, OperatorError
-from ...local.launcher import make_movable
+from ...local.config_file import make_movable
 from ...local.target import Target
 from ..options import Operator, allow_options, with_target
 

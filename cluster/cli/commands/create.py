@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, nullcontext
 from functools import partial
 from pathlib import Path
@@ -29,16 +29,9 @@ from ...diagnostics.render import render_layout
 from ...diagnostics.sentinel import render_group
 from ...errors import LaunchError, OperatorError
 from ...local import registry
-from ...local.launcher import (
-    DEFAULT_DIRECTORY,
-    NODES_MAX,
-    LaunchedCluster,
-    check_setting,
-    directory_arguments,
-    module_directive,
-    prepare,
-    require_no_cluster,
-)
+from ...local.config_file import check_setting, module_directive
+from ...local.directory import DEFAULT_DIRECTORY, directory_arguments
+from ...local.launcher import NODES_MAX, LaunchedCluster, prepare, require_no_cluster
 from ...local.locate import local_clusters
 from ...local.ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, PortClaims, PortTaken, used_ports
 from ...local.sentinel import REPLICAS, SENTINELS, select_settings
@@ -138,26 +131,12 @@ def create(
     """
     operator = ctx.ensure_object(Operator)
     given = {name for name in ctx.params if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE}
-    if sentinel and (addresses or given.intersection(_CLUSTER_ONLY) or access.username != "default"):
-        raise click.UsageError(
-            "--sentinel cannot be combined with HOST:PORT, --nodes, --witnesses, --gateway-port, --durability or --user"
-        )
-    if standalone and (addresses or given.intersection((*_CLUSTER_ONLY, "replicas", "sentinel"))):
-        raise click.UsageError(
-            "--standalone starts one server. It cannot be combined with HOST:PORT, --nodes, --replicas, --sentinel, "
-            "--witnesses, --gateway-port or --durability"
-        )
+    _check_combination(given, access, is_joining=bool(addresses))
     if addresses:
-        if given.intersection(_LOCAL_ONLY):
-            raise click.UsageError("options for new local nodes cannot be combined with HOST:PORT addresses")
         with operator.console.status("joining") as display:
             created = create_cluster(addresses, replicas, access, display.update, wait_s or 0.0, durability)
         _report_joined(operator, created)
         return
-    if wait_s is not None:
-        raise click.UsageError("--wait requires the HOST:PORT addresses of running nodes")
-    if access.tls not in (None, TlsFiles()):
-        raise click.UsageError("certificates are generated for new nodes: use --tls without other TLS options")
     if port is None:
         port = STANDALONE_PORT if standalone else CLUSTER_PORT
     if standalone:
@@ -166,18 +145,15 @@ def create(
         replicas = REPLICAS if replicas is None else replicas
         nodes = 1 + replicas
     replicas, sentinels = choose_replicas(replicas, nodes), SENTINELS if sentinel else 0
-    directives = [*durability_settings(durability, replicas).items()]
-    directives = [*(each for each in directives if each[0] not in dict(settings)), *settings]
-    directives += _password_directives(access, dict(settings))
+    directives = _list_directives(durability_settings(durability, replicas), settings, access)
     directives += map(module_directive, modules)
     place = directory or DEFAULT_DIRECTORY
     _check_settings(select_settings([*settings], is_sentinel=False) if standalone or sentinel else settings)
     require_no_cluster(place, [*_repeat_options(ctx, given - {"directory", "port", "gateway_port"})])
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
-    with PortClaims(bind, standalone=standalone or sentinel) as claims, ExitStack() as stack:
+    with PortClaims(bind, standalone=standalone or sentinel) as claims:
         ports = _claim_ports(claims, port, nodes + witnesses + sentinels, gateway_port)
-        tls = access.tls is not None
         cluster = prepare(
             place,
             ports,
@@ -187,27 +163,40 @@ def create(
             witnesses,
             standalone=standalone,
             sentinels=sentinels,
-            tls=tls,
+            tls=access.tls is not None,
             first_gateway_port=gateway_port,
         )
-        registry.register(cluster.directory)
-        try:
-            stack.enter_context(cluster.lock())
-            access = local_access(cluster, access)
-            with operator.console.status(f"starting {counted(len(ports), 'node')}"):
-                if standalone:
-                    cluster.start(cluster.nodes, access)
-                    report = partial(_report_standalone, operator, cluster)
-                elif sentinel:
-                    report = partial(_report_group, operator, cluster, _start_group(cluster, access))
-                else:
-                    report = partial(_report_local, operator, cluster, _start_cluster(cluster, access, nodes, replicas))
-        except BaseException:
-            with interrupts.ignored():
-                cluster.destroy()
-            raise
+        report = _start_or_destroy(operator, cluster, access, nodes=nodes, replicas=replicas)
     with attached(cluster) if foreground else nullcontext():
         report()
+
+
+def _check_combination(given: set[str], access: Access, *, is_joining: bool) -> None:
+    """Raise UsageError if the given options contradict each other."""
+    if "sentinel" in given and (is_joining or given.intersection(_CLUSTER_ONLY) or access.username != "default"):
+        raise click.UsageError(
+            "--sentinel cannot be combined with HOST:PORT, --nodes, --witnesses, --gateway-port, --durability or --user"
+        )
+    if "standalone" in given and (is_joining or given.intersection((*_CLUSTER_ONLY, "replicas", "sentinel"))):
+        raise click.UsageError(
+            "--standalone starts one server. It cannot be combined with HOST:PORT, --nodes, --replicas, --sentinel, "
+            "--witnesses, --gateway-port or --durability"
+        )
+    if is_joining:
+        if given.intersection(_LOCAL_ONLY):
+            raise click.UsageError("options for new local nodes cannot be combined with HOST:PORT addresses")
+    elif "wait_s" in given:
+        raise click.UsageError("--wait requires the HOST:PORT addresses of running nodes")
+    elif access.tls not in (None, TlsFiles()):
+        raise click.UsageError("certificates are generated for new nodes: use --tls without other TLS options")
+
+
+def _list_directives(
+    defaults: Mapping[str, str], settings: Sequence[tuple[str, str]], access: Access
+) -> list[tuple[str, str]]:
+    given = dict(settings)
+    kept = [(name, value) for name, value in defaults.items() if name not in given]
+    return [*kept, *settings, *_password_directives(access, given)]
 
 
 def _check_settings(settings: Sequence[tuple[str, str]]) -> None:
@@ -231,6 +220,28 @@ def _repeat_options(ctx: click.Context, names: set[str]) -> Iterator[object]:
                 yield f"{value[0]}={'SECRET' if value[0].lower() in SECRET_LINES else value[1]}"
             elif value is not True:
                 yield "PASSWORD" if option.name == "password" else value
+
+
+def _start_or_destroy(
+    operator: Operator, cluster: LaunchedCluster, access: Access, *, nodes: int, replicas: int
+) -> Callable[[], None]:
+    """Start a new cluster and return the function that reports it. A failure leaves no process and no file."""
+    registry.register(cluster.directory)
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(cluster.lock())
+            access = local_access(cluster, access)
+            with operator.console.status(f"starting {counted(len(cluster.nodes), 'node')}"):
+                if cluster.sentinel_addresses:
+                    return partial(_report_group, operator, cluster, _start_group(cluster, access))
+                if cluster.standalone:
+                    cluster.start(cluster.nodes, access)
+                    return partial(_report_standalone, operator, cluster)
+                return partial(_report_local, operator, cluster, _start_cluster(cluster, access, nodes, replicas))
+        except BaseException:
+            with interrupts.ignored():
+                cluster.destroy()
+            raise
 
 
 def _start_cluster(cluster: LaunchedCluster, access: Access, nodes: int, replicas: int) -> CreateResult:

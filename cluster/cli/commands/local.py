@@ -20,7 +20,8 @@ from ...admin.sentinel import wait_for_group
 from ...admin.topology import read_topology
 from ...errors import LaunchError, OperatorError
 from ...local import processes
-from ...local.launcher import LaunchedCluster, LaunchedNode, directory_arguments
+from ...local.directory import directory_arguments
+from ...local.launcher import LaunchedCluster, LaunchedNode
 from ...local.locate import find_named_node, local_clusters
 from ...local.logs import Logs
 from ...local.rolling_restart import rolling_restart

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.local.launcher import DESCRIPTION_NAME, LaunchedCluster
+from pyredis_cluster.local.directory import DESCRIPTION_NAME
+from pyredis_cluster.local.launcher import LaunchedCluster
 
 
 @pytest.fixture

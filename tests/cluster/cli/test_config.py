@@ -8,7 +8,8 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.local.launcher import CATALOG_NAME, DEFAULT_DIRECTORY, LaunchedCluster
+from pyredis_cluster.local.directory import CATALOG_NAME, DEFAULT_DIRECTORY
+from pyredis_cluster.local.launcher import LaunchedCluster
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import Processes, free_port, wait_until

@@ -11,7 +11,8 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.topology import parse_info
 from pyredis_cluster.backup import restore
 from pyredis_cluster.local import processes, rolling_restart
-from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY, LaunchedCluster
+from pyredis_cluster.local.directory import DEFAULT_DIRECTORY
+from pyredis_cluster.local.launcher import LaunchedCluster
 from pyredis_cluster.resharding import reshard
 
 from .test_cli import create, fail, run, succeed

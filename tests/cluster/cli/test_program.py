@@ -14,7 +14,8 @@ import psutil
 import pytest
 import redis
 from pyredis_cluster._util.invocation import format_command
-from pyredis_cluster.local.launcher import IGNORE_NAME, LaunchedCluster
+from pyredis_cluster.local.directory import IGNORE_NAME
+from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import free_port, wait_until
 

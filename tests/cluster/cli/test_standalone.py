@@ -6,7 +6,7 @@ import json
 import sys
 
 import pytest
-from pyredis_cluster.local.launcher import DEFAULT_DIRECTORY
+from pyredis_cluster.local.directory import DEFAULT_DIRECTORY
 from pyredis_cluster.testing import LocalCluster
 
 from tests.cluster.cli.test_cli import fail, run, succeed

@@ -21,7 +21,8 @@ from pyredis_cluster.cli import foreground
 from pyredis_cluster.cli.commands import nodes
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import LaunchError
-from pyredis_cluster.local import launcher, processes
+from pyredis_cluster.local import launcher, processes, shutdown, startup
+from pyredis_cluster.local.directory import CONFIG_NAME, NODES_FILE_NAME, PID_NAME
 from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
@@ -40,7 +41,7 @@ def call(cluster: LaunchedCluster, *args: str | int) -> object:
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LaunchedCluster]:
     """A single node with an unsaved key, which must survive the test and a restart."""
-    monkeypatch.setattr(launcher, "SHUTDOWN_RETRY_S", 0.02)
+    monkeypatch.setattr(shutdown, "SHUTDOWN_RETRY_S", 0.02)
     directory = tmp_path / "cluster"
     assert run("create", "--nodes", 1, "--port", 0, "--dir", directory).exit_code == 0
     try:
@@ -72,7 +73,7 @@ def test_node_that_cannot_save_is_left_running(cluster: LaunchedCluster, command
 def test_node_that_dies_during_shutdown_is_reported(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, command: str, has_pid_file: bool
 ) -> None:
-    (pid_file := cluster.node_directory(cluster.nodes[0].port) / launcher.PID_NAME).unlink()
+    (pid_file := cluster.node_directory(cluster.nodes[0].port) / PID_NAME).unlink()
     assert run("restart", "--dir", cluster.directory).exit_code == 0
     if not has_pid_file:
         pid_file.unlink()
@@ -95,7 +96,7 @@ def test_only_a_failed_save_is_reported_whatever_the_log_says(cluster: LaunchedC
 
 
 def test_node_that_cannot_write_nodes_conf_is_left_running(cluster: LaunchedCluster) -> None:
-    (obstacle := cluster.node_directory(cluster.nodes[0].port) / launcher.NODES_FILE_NAME).unlink()
+    (obstacle := cluster.node_directory(cluster.nodes[0].port) / NODES_FILE_NAME).unlink()
     obstacle.mkdir()
     assert "is still running" in run("stop", "--dir", cluster.directory).output
     obstacle.rmdir()
@@ -103,7 +104,7 @@ def test_node_that_cannot_write_nodes_conf_is_left_running(cluster: LaunchedClus
 
 
 def test_temporary_refusal_is_retried(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(launcher, "SHUTDOWN_ATTEMPTS", 1000)
+    monkeypatch.setattr(shutdown, "SHUTDOWN_ATTEMPTS", 1000)
     obstacle = block_saves(cluster)
     with ThreadPoolExecutor(1) as pool:
         stopping = pool.submit(cluster.stop, cluster.nodes)
@@ -114,7 +115,7 @@ def test_temporary_refusal_is_retried(cluster: LaunchedCluster, monkeypatch: pyt
 
 
 def test_shutdown_that_exceeds_the_timeout_continues(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(launcher, "SHUTDOWN_TIMEOUT_S", 0)
+    monkeypatch.setattr(shutdown, "SHUTDOWN_TIMEOUT_S", 0)
     call(cluster, "CONFIG", "SET", "busy-reply-threshold", 1)
     port = cluster.nodes[0].port
     with socket.create_connection(("127.0.0.1", port)) as sock:
@@ -127,21 +128,21 @@ def test_shutdown_that_exceeds_the_timeout_continues(cluster: LaunchedCluster, m
 
 def test_start_waits_while_a_node_is_loading(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.stop(cluster.nodes)
-    is_serving, clock = LaunchedCluster._is_serving, Mock(monotonic=Mock(return_value=0.0), sleep=time.sleep)
+    is_serving, clock = startup.NodeProbe.is_serving, Mock(monotonic=Mock(return_value=0.0), sleep=time.sleep)
 
     def load_for_ten_minutes(*args: Any) -> bool:
         clock.monotonic.return_value += 10 * is_serving(*args)
         return clock.monotonic() >= 600
 
     with monkeypatch.context() as patch:
-        patch.setattr(launcher, "time", clock)
-        patch.setattr(LaunchedCluster, "_is_serving", load_for_ten_minutes)
+        patch.setattr(startup, "time", clock)
+        patch.setattr(startup.NodeProbe, "is_serving", load_for_ten_minutes)
         assert run("start", "--dir", cluster.directory).exit_code == 0
 
 
 def test_failed_start_leaves_the_other_nodes_running(cluster: LaunchedCluster) -> None:
     assert run("add-node", "--port", free_port(), "--dir", cluster.directory).exit_code == 0
-    config = cluster.node_directory(LaunchedCluster.load(cluster.directory).nodes[1].port) / launcher.CONFIG_NAME
+    config = cluster.node_directory(LaunchedCluster.load(cluster.directory).nodes[1].port) / CONFIG_NAME
     valid = config.read_text()
     config.write_text("nonsense yes\n")
     assert "exited during start-up" in run("restart", "--dir", cluster.directory).output

@@ -17,7 +17,8 @@ from pyredis_cluster.gossip.model import nodes_conf as nodesconf
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import WITNESS
 from pyredis_cluster.local import processes
-from pyredis_cluster.local.launcher import DESCRIPTION_NAME, LaunchedCluster, NodeCommand, prepare
+from pyredis_cluster.local.directory import DESCRIPTION_NAME
+from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.local.processes import ProcessHandle
 from pyredis_cluster.node.config.kinds import quote_argument

@@ -14,7 +14,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.transport.options import ClientOptions
 from pyredis_cluster.errors import NodeUnreachable
-from pyredis_cluster.local.launcher import tls_directives
+from pyredis_cluster.local.certificates import tls_directives
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.networking.tls import Tls
