@@ -28,11 +28,13 @@ class NodeRefused(OperatorError):
 
     Attributes:
         message: The error reply as the node sent it.
+        code: The first word of the reply, such as `ERR` or `NOPERM`.
     """
 
     def __init__(self, address: object, command: str, message: str) -> None:
         super().__init__(f"{address} refused {command}: {message}")
         self.message = message
+        self.code = message.partition(" ")[0]
 
 
 class ClusterUnready(OperatorError):

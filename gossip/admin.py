@@ -19,6 +19,9 @@ from .model.position import NO_DATA
 from .model.slot_map import drop_moves
 from .ownership.key_migration import ANY_SLOT
 
+SETSLOT_ON_REPLICA = "SETSLOT only with masters"
+"""The tools recognize this error of Redis by its words."""
+
 _KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
 
@@ -559,7 +562,7 @@ def _require_uncontested(core: ClusterCore, primary: ClusterNode, reserved_epoch
 def require_primary(core: ClusterCore) -> None:
     """Raise ClusterError on a replica or a witness."""
     if not core.myself.is_primary:
-        raise ClusterError("Please use SETSLOT only with masters.")
+        raise ClusterError(f"Please use {SETSLOT_ON_REPLICA}.")
     _require_data_node(core)
 
 

@@ -11,7 +11,7 @@ import trio
 
 from .commands.table import discover, discover_dataless
 from .config.config import Config, ConfigFileError
-from .host import internal_errors
+from .host import internal_errors, log_texts
 from .host.memory import (
     container_limit_bytes,
     disable_huge_pages,
@@ -105,7 +105,7 @@ async def _serve(server: Server, supervision: Supervision, on_ready: Callable[[S
     def ready() -> None:
         if on_ready is not None:
             on_ready(server)
-        log.info("Ready to accept connections %s", "tcp" if server.config.port or not server.config.tls_port else "tls")
+        log.info("%s %s", log_texts.READY, "tcp" if server.config.port or not server.config.tls_port else "tls")
         supervision.ready()
 
     server.tasks.append(watch_signals(server))

@@ -25,6 +25,7 @@ from ..protocol.command_table import (
     first_key,
     table_from_info,
 )
+from ..protocol.error_texts import UNKNOWN_COMMAND
 from ..protocol.errors import (
     ClientError,
     ClusterUnreachableError,
@@ -61,7 +62,7 @@ ROUND_REQUESTS_MAX: Final = 10_000
 REFRESH_TIMEOUT_MS: Final = 1000.0
 # No further node is tried after this long, because the request that needs the slot map has its own deadline.
 REFRESH_TOTAL_MS: Final = 3000.0
-_UNKNOWN_COMMAND = CommandSpec(is_exclusive=True)
+_UNKNOWN_SPEC = CommandSpec(is_exclusive=True)
 LEARNED_COMMANDS_MAX: Final = 1024
 
 CROSS_SLOT: Final = "CROSSSLOT Keys in request don't hash to the same slot"
@@ -176,7 +177,7 @@ class Operations:
         router = self.router
         if router.has_slot_map and not router.is_standalone:
             return False  # A client of a cluster must not move to a server that has taken a node's address.
-        if rejection.code != "NOPERM" and "unknown command" not in rejection.message:
+        if rejection.code != "NOPERM" and UNKNOWN_COMMAND not in rejection.message:
             return rejection.is_cluster_disabled
         # Every user may send HELLO.
         reply = yield from self._query(address, encode_command([b"HELLO", b"%d" % router.options.protocol]))
@@ -221,9 +222,7 @@ class Operations:
                     key = args[1]
             request = self._single_request(args, spec, None if key is None else key_slot(key))
             # If the lookup has failed, only a redirect finds the keys, and later commands must not overtake that.
-            return Plan(
-                command, [request], is_barrier=key is None and (spec is _UNKNOWN_COMMAND or spec.keys is Keys.ASK)
-            )
+            return Plan(command, [request], is_barrier=key is None and (spec is _UNKNOWN_SPEC or spec.keys is Keys.ASK))
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
         return self._broadcast(command, spec)
@@ -314,11 +313,11 @@ class Operations:
         reply = yield from ask(encode_command([b"COMMAND", b"INFO", name]))
         if self.router.is_ring and not (isinstance(reply, list) and reply and reply[0]):
             # No redirect would correct a guess.
-            raise reply if isinstance(reply, ClientError) else ResponseError(f"ERR unknown command '{as_text(name)}'")
+            raise reply if isinstance(reply, ClientError) else ResponseError(f"ERR {UNKNOWN_COMMAND} '{as_text(name)}'")
         table = table_from_info(name, reply[0]) if isinstance(reply, list) and reply else {}
         if len(self._learned) < LEARNED_COMMANDS_MAX:
             self._learned.update(table)
-        return find_spec(args, table) or _UNKNOWN_COMMAND
+        return find_spec(args, table) or _UNKNOWN_SPEC
 
     def ask(self, payload: bytes) -> Operation[Any]:
         """Send a command that changes nothing to any primary, and return its reply or ClientError."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from .error_texts import CLUSTER_DISABLED
+
 
 class ClientError(Exception):
     """The base class of the routing core's errors."""
@@ -24,7 +26,7 @@ class ResponseError(ClientError):
     @property
     def is_cluster_disabled(self) -> bool:
         """Whether this is how a standalone server or a gateway rejects a cluster command."""
-        return "cluster support disabled" in self.message
+        return CLUSTER_DISABLED in self.message
 
 
 class RedirectError(ResponseError):

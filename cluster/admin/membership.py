@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace as with_changes
 from itertools import chain
 
+from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
 from .._util.terminal import counted
@@ -141,7 +142,7 @@ def _compare_settings(member: AdminConnection, new_node: AdminConnection, names:
     try:
         values = read_settings(member, names)
     except NodeRefused as error:
-        if not error.message.startswith(("NOPERM", "ERR unknown command")):
+        if error.code != "NOPERM" and UNKNOWN_COMMAND not in error.message:
             raise
         return [{}, {}]
     return [values, read_settings(new_node, names)]

@@ -536,7 +536,7 @@ def read_member(connection: AdminConnection, *, allow_standalone: bool = False) 
         if isinstance(reply, ResponseError):
             if reply.is_cluster_disabled:
                 return _read_without_cluster_mode(connection, allow_standalone=allow_standalone)
-            if reply.message.startswith("LOADING"):
+            if reply.code == "LOADING":
                 raise NodeUnreachable(f"{connection.address} is still loading its data")
             raise NodeRefused(connection.address, " ".join(command), reply.message)
     nodes, cluster_info, info = (reply.decode(errors="replace") for reply in replies)

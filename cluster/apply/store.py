@@ -160,7 +160,7 @@ def _explaining_rejection(request: Mapping[str, str]) -> Iterator[None]:
     try:
         yield
     except NodeRefused as error:
-        if not error.message.startswith(("ERR", "NOPERM")) or " may " in error.message:
+        if error.code not in ("ERR", "NOPERM"):
             raise
         lines = request.get(USERS, "").split("\n")
         text = error.message.removeprefix("ERR ").partition("WARNING")[0].strip()

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from pyredis_cluster.client.core import operations
 from pyredis_cluster.client.core.plans import Command
 from pyredis_cluster.client.core.transactions import TransactionState
+from pyredis_cluster.client.protocol.error_texts import SCRIPT_REJECTED
 from pyredis_cluster.client.protocol.errors import ClientError, MovedError, ResponseError, TransportError
 from pyredis_cluster.client.protocol.resp import Argument, to_args
 from pyredis_cluster.client.transport.connection import Connection
@@ -33,7 +34,7 @@ REJECTIONS = frozenset(
     | {"OOM", "BUSY", "NOREPLICAS", "MISCONF", "EXECABORT", "UNBLOCKED"}
 )
 """Error codes that promise that a command had no effect. No script of a workload imitates them."""
-_SCRIPT_REJECTION = "ERR Script attempted to"
+_SCRIPT_REJECTION = f"ERR {SCRIPT_REJECTED}"
 """What a script gets in place of a redirect. It can only happen before the script's first write."""
 
 

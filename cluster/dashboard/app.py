@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import trio
+from pyredis_cluster.client.protocol.error_texts import MAX_CLIENTS
 from pyredis_cluster.node.networking.fairness import FairLimiter, OverloadedError, Owner, owner_of_address
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -163,7 +164,7 @@ class Dashboard:
             async with self._verifications.admit((access.username, access.password)):
                 await _in_thread(verify_user, self._any_address(), access, self._target.access)
         except NodeRefused as error:
-            if not error.message.startswith(("BUSY", "LOADING", "ERR max number of clients")):
+            if error.code not in ("BUSY", "LOADING") and MAX_CLIENTS not in error.message:
                 self._logins.remove_if(lambda login: login.access == access)
         except (NodeUnreachable, OverloadedError):
             pass

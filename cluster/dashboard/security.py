@@ -133,7 +133,7 @@ def verify_user(address: Address, user: Access, own: Access) -> None:
         try:
             read_events(connection, after_id=1 << 62)
         except NodeRefused as error:
-            if error.message.startswith("NOPERM"):
+            if error.code == "NOPERM":
                 raise
     with AdminConnection(address, own) as connection:
         fields = connection.call("ACL", "GETUSER", user.username)

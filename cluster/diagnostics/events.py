@@ -6,6 +6,8 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from pyredis_cluster.node.host import log_texts
+
 from ..admin.connections import AdminConnection
 from ..admin.topology import Topology
 from .bus_status import FailoverStatus, parse_failover
@@ -53,7 +55,8 @@ def merge_events(events: Iterable[Event], topology: Topology) -> list[Event]:
             merged[positions[key]] = replace(event, at_ms=earlier.at_ms)
         elif earlier and event.at_ms - earlier.at_ms < SAME_EVENT_MS and event.nodes[0] not in earlier.nodes:
             merged[positions[key]] = replace(earlier, nodes=earlier.nodes + event.nodes)
-        elif earlier and event.text.startswith("Catalog: "):  # It names its version. A node may catch up much later.
+        elif earlier and event.text.startswith(log_texts.CATALOG_CHANGED):
+            # The event names its version. A node may catch up much later.
             merged[positions[key]] = replace(earlier, nodes=(*dict.fromkeys(earlier.nodes + event.nodes),))
         else:
             positions[key] = len(merged)

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE, SELECT_IN_CLUSTER
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX, parse_shebang
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
@@ -132,7 +133,7 @@ def _ask_owners(
         connection = layout.topology.members[owner].connection
         (selected,) = connection.pipeline([("SELECT", database)])
         if isinstance(selected, ResponseError):
-            if "out of range" in selected.message or "not allowed in cluster mode" in selected.message:
+            if BAD_DATABASE in selected.message or SELECT_IN_CLUSTER in selected.message:
                 continue  # A database that does not exist has no keys.
             raise NodeRefused(connection.address, f"SELECT {database}", selected.message)
         results.update(zip(owned, ask(connection, owned), strict=True))

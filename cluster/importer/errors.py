@@ -21,5 +21,5 @@ class CopyNeeded(OperatorError):
 def is_transient(error: OperatorError) -> bool:
     """Return whether a failover, a restart or a resharding can cause the error."""
     if isinstance(error, NodeRefused):
-        return error.message.partition(" ")[0] in _TRANSIENT_CODES
+        return error.code in _TRANSIENT_CODES
     return isinstance(error, NodeUnreachable | ClusterUnready)

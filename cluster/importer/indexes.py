@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
 from pyredis_cluster.node.protocol.quoting import quote
 
 from ..admin.connections import AdminConnection
@@ -205,6 +206,6 @@ def _call_if_known(connection: AdminConnection, name: str, *args: bytes) -> Any:
     try:
         return connection.call(name, *args)
     except NodeRefused as error:
-        if "unknown command" not in error.message:
+        if UNKNOWN_COMMAND not in error.message:
             raise
         return None

@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from pyredis_cluster.node.host import log_texts
+
 from .._util.invocation import format_command
 from ..errors import LaunchError
 from . import processes
@@ -25,8 +27,6 @@ from .processes import ProcessHandle
 SHUTDOWN_TIMEOUT_S = 300.0
 SHUTDOWN_RETRY_S = 1.0
 SHUTDOWN_ATTEMPTS = 10
-_SHUTDOWN_REFUSED = "Errors trying to shut down the server"
-_SHUTDOWN_COMPLETE = "is now ready to exit"
 
 
 class _StoppingNode:
@@ -52,7 +52,9 @@ class _StoppingNode:
         """Return whether it has removed its PID file or, if that was already missing, has logged its exit."""
         if self._had_pid_file:
             return not self._has_pid_file()
-        return bool(re.search(rf"^{self.process.pid}:.*{_SHUTDOWN_COMPLETE}", self.read_log_tail(), re.MULTILINE))
+        return bool(
+            re.search(rf"^{self.process.pid}:.*{log_texts.SHUTDOWN_COMPLETE}", self.read_log_tail(), re.MULTILINE)
+        )
 
 
 def shut_down(running: Mapping[int, ProcessHandle], directory: Path) -> None:
@@ -65,7 +67,7 @@ def shut_down(running: Mapping[int, ProcessHandle], directory: Path) -> None:
     deadline = time.monotonic() + SHUTDOWN_TIMEOUT_S
     while (waiting := processes.wait_until_gone(waiting, SHUTDOWN_RETRY_S)) and time.monotonic() < deadline:
         # A refusal may be temporary, as while a replica writes its first AOF.
-        for port in {entry.port for entry in logs.read_existing() if _SHUTDOWN_REFUSED in entry.text}:
+        for port in {entry.port for entry in logs.read_existing() if log_texts.SHUTDOWN_REFUSED in entry.text}:
             refusals[port] += 1
             if refusals[port] < SHUTDOWN_ATTEMPTS:
                 processes.terminate(stopping[port].process)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from pyredis_cluster.client.protocol.errors import AskError, ResponseError
+from pyredis_cluster.gossip.admin import SETSLOT_ON_REPLICA
 
 from ..admin.connections import Access, AdminConnection
 from ..admin.topology import Member
@@ -69,7 +70,7 @@ def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Memb
             [("CLUSTER", "SETSLOT", slot, "NODE", owner_id) for slot in slots], CALL_TIMEOUT_MS
         )
         for slot, reply in zip(slots, replies, strict=True):
-            if isinstance(reply, ResponseError) and "SETSLOT only with masters" not in reply.message:
+            if isinstance(reply, ResponseError) and SETSLOT_ON_REPLICA not in reply.message:
                 raise NodeRefused(primary.address, f"CLUSTER SETSLOT {slot} NODE", reply.message)
 
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from pyredis_cluster.client.protocol.error_texts import UNKNOWN_SUBCOMMAND
 from pyredis_cluster.gossip.model.slots import slot_ranges
 
 from ..admin.connections import AdminConnection
@@ -53,7 +54,7 @@ def supports_atomic(connection: AdminConnection) -> bool:
     try:
         list_jobs(connection)
     except NodeRefused as error:
-        if "unknown subcommand" in error.message.lower():
+        if UNKNOWN_SUBCOMMAND in error.message.lower():
             return False
         raise
     return True

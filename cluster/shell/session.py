@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
+from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import Argument, encode_command, to_args
 from pyredis_cluster.client.transport.connection import open_socket
@@ -322,4 +323,4 @@ class Session(Closeable):
 
 def _is_standalone(error: Reply) -> bool:
     """Return whether an error reply to CLUSTER NODES comes from a standalone server or a gateway."""
-    return ResponseError(error.text).is_cluster_disabled or "unknown command" in error.text
+    return ResponseError(error.text).is_cluster_disabled or UNKNOWN_COMMAND in error.text

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from pyredis_cluster.node.host import log_texts
+
 from .._util.files import write_atomically
 from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
@@ -44,7 +46,7 @@ class Gateway:
         log = processes.log_tail(self._log_path, _LOG_TAIL_LINES)
         if not processes.is_alive(self.process):
             raise LaunchError(f"the gateway exited during start-up. End of its log:\n{log}")
-        return None if "Ready to accept connections" in log else f"the gateway on {self.address} is not ready"
+        return None if log_texts.READY in log else f"the gateway on {self.address} is not ready"
 
     def catch_up(self) -> None:
         """Make a round trip, after which the gateway has closed its connections to the nodes that have exited.

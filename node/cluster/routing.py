@@ -23,14 +23,12 @@ from ..execution.pubsub.channels import PubSub
 from ..execution.pubsub.tracking import Tracking
 from ..modules.linked_keys import linked_names
 from ..modules.listeners import KeyspaceListeners
-from ..protocol.errors import SLOT_UNRELEASED, RedirectError
+from ..protocol.errors import DOWN, DOWN_READS_ONLY, SLOT_UNRELEASED, RedirectError
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.slots import key_slot
 
 CROSSSLOT = RedirectError("Keys in request don't hash to the same slot", "CROSSSLOT")
 TRYAGAIN = RedirectError("Multiple keys request during rehashing of slot", "TRYAGAIN")
-DOWN = RedirectError("The cluster is down", "CLUSTERDOWN")
-DOWN_READS_ONLY = RedirectError("The cluster is down and only accepts read commands", "CLUSTERDOWN")
 DOWN_UNBOUND = RedirectError("Hash slot not served", "CLUSTERDOWN")
 
 DatabaseKey = tuple[Database, bytes]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
+
 from ..execution.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..execution.command import command, keys
 from ..execution.pubsub.channels import PubSub, Topic
@@ -217,6 +219,6 @@ def cluster_syncchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> b
     """
     peers = pubsub.peers
     if peers is None:
-        raise CommandError("This instance has cluster support disabled")
+        raise CommandError(CLUSTER_DISABLED)
     peers.listen(client, as_text(args[2]), as_text(args[3]), args[4], parse_integer(args[5]))
     return ZERO

@@ -43,6 +43,14 @@ class ConfigFileError(Exception):
     """The configuration is invalid. The message is what Redis prints before it exits with status 1."""
 
 
+class ConfigSetError(CommandError):
+    """CONFIG SET has rejected the value of a directive, for `reason`."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        super().__init__(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+        self.reason = reason
+
+
 class SentinelLine(NamedTuple):
     """A `sentinel OPTION ARG...` line, which the Sentinel itself interprets. `option` is in lower case."""
 
@@ -276,8 +284,8 @@ class Config:
                 raise file_error("No loaded module has this directive, or wrong number of arguments", number, line)
             try:
                 self.set({args[0]: args[1]})
-            except CommandError as error:
-                raise file_error(error.message.partition(" - ")[2], number, line) from None
+            except ConfigSetError as error:
+                raise file_error(error.reason, number, line) from None
 
     # Unsupported directives
 
@@ -340,13 +348,13 @@ class Config:
             if directive is None:
                 raise CommandError(f"Unknown option or number of arguments for CONFIG SET - '{name}'")
             if Flags.IMMUTABLE in directive.flags:
-                raise _set_error(name, "can't set immutable config")
+                raise ConfigSetError(name, "can't set immutable config")
             if Flags.PROTECTED in directive.flags and not protected:
-                raise _set_error(name, "can't set protected config")
+                raise ConfigSetError(name, "can't set protected config")
             if Flags.DENY_LOADING in directive.flags and loading:
                 raise LoadingError
             if directive in changes:
-                raise _set_error(name, "duplicate parameter")
+                raise ConfigSetError(name, "duplicate parameter")
             changes[directive] = value
         self._change(changes)
 
@@ -357,7 +365,7 @@ class Config:
         values: dict[str, str] = {}
         for name, value in zip(args[::2], args[1::2], strict=True):
             if name in values and name.lower() in self.table:
-                raise _set_error(name, "duplicate parameter")
+                raise ConfigSetError(name, "duplicate parameter")
             values[name] = value
         self.set(values, protected=protected, loading=loading)
 
@@ -398,11 +406,11 @@ class Config:
                 value = directive.effect(self._parse(directive, args))
             except ConfigError as error:
                 self._restore(old)
-                raise _set_error(directive.name, str(error)) from None
+                raise ConfigSetError(directive.name, str(error)) from None
             setattr(self, directive.attribute, value)
             if value != old[directive] and self._is_rejected(directive.name):
                 self._restore(old)
-                raise _set_error(directive.name, UNSUPPORTED.format(directive.name))
+                raise ConfigSetError(directive.name, UNSUPPORTED.format(directive.name))
             if value != old[directive] or Flags.VOLATILE in directive.flags:
                 for listener in self._listeners.get(directive.name, ()):
                     listeners.setdefault(listener, directive.name)
@@ -419,7 +427,7 @@ class Config:
                 for earlier in list(listeners)[:count]:
                     with contextlib.suppress(ConfigError):
                         earlier()
-                raise _set_error(name, str(error)) from None
+                raise ConfigSetError(name, str(error)) from None
 
     def _restore(self, old: Mapping[Directive, Any]) -> None:
         for directive, value in old.items():
@@ -429,10 +437,6 @@ class Config:
 
 def _encode(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
-
-
-def _set_error(name: str, reason: str) -> CommandError:
-    return CommandError(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 
 
 def file_error(reason: str, number: int = 0, line: bytes = b"") -> ConfigFileError:

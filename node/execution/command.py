@@ -13,6 +13,8 @@ from operator import attrgetter
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND
+
 from ..protocol.arguments.numbers import integer_or_none
 from ..protocol.errors import CommandError, SyntaxError_
 from ..storage.keyspace.slots import key_slot
@@ -595,7 +597,7 @@ class CommandTable:
             sub = found.subcommands.get(args[1]) or found.subcommands.get(args[1].lower())
             if sub is None:
                 name = args[1][:128].decode("utf-8", "backslashreplace")
-                raise CommandError(f"unknown subcommand '{name}'. Try {found.name.upper()} HELP.")
+                raise CommandError(f"{UNKNOWN_SUBCOMMAND} '{name}'. Try {found.name.upper()} HELP.")
             return sub
         return found
 
@@ -629,7 +631,7 @@ def _unknown_command(args: list[bytes]) -> CommandError:
             break
         shown += f"'{arg[: 128 - len(shown)].decode('utf-8', 'backslashreplace')}' "
     name = args[0][:128].decode("utf-8", "backslashreplace")
-    return CommandError(f"unknown command '{name}'" + (f", with args beginning with: {shown}" if shown else ""))
+    return CommandError(f"{UNKNOWN_COMMAND} '{name}'" + (f", with args beginning with: {shown}" if shown else ""))
 
 
 def _container(name: str, sub: Command) -> Command:

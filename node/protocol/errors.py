@@ -5,6 +5,10 @@ from __future__ import annotations
 TEMPORARY_CODES = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"})
 """Clients and gateways take these errors as proof that a command has not run, and send it again."""
 
+# Replay sees only encoded replies, so it recognizes these two errors by how they start.
+_INTERNAL = "internal error"
+_MISSING_DEPENDENCY = "missing dependency"
+
 
 def as_text(value: bytes) -> str:
     """Decode client bytes as UTF-8. Invalid bytes are restored when the text is sent in an error or a reply."""
@@ -41,24 +45,24 @@ class InternalError(CommandError):
     """A command raised an unexpected exception. Unlike after other errors, it may have run in part."""
 
     def __init__(self, detail: str = "") -> None:
-        super().__init__(f"internal error{': ' if detail else ''}{detail}, see the server's log")
+        super().__init__(f"{_INTERNAL}{': ' if detail else ''}{detail}, see the server's log")
 
 
 def is_internal_error(reply: bytes) -> bool:
     """Return whether a reply is an encoded `InternalError`."""
-    return reply.startswith(b"-ERR internal error")
+    return reply.startswith(f"-ERR {_INTERNAL}".encode())
 
 
 class MissingDependencyError(CommandError):
     """This node cannot load a library that a command needs. A replica or an AOF load does not skip such a command."""
 
     def __init__(self, detail: str) -> None:
-        super().__init__(f"missing dependency: {detail}")
+        super().__init__(f"{_MISSING_DEPENDENCY}: {detail}")
 
 
 def is_missing_dependency(reply: bytes) -> bool:
     """Return whether a reply is an encoded `MissingDependencyError`."""
-    return reply.startswith(b"-ERR missing dependency")
+    return reply.startswith(f"-ERR {_MISSING_DEPENDENCY}".encode())
 
 
 class WrongTypeError(CommandError):
@@ -109,6 +113,8 @@ class RedirectError(CommandError):
     """A cluster routing error: MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN."""
 
 
+DOWN = RedirectError("The cluster is down", "CLUSTERDOWN")
+DOWN_READS_ONLY = RedirectError("The cluster is down and only accepts read commands", "CLUSTERDOWN")
 SLOT_UNRELEASED = RedirectError("Hash slot not served", "CLUSTERDOWN")
 """This node has claimed the slot, but its previous owner has not released it. During a pause, writes block instead."""
 

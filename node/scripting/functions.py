@@ -20,6 +20,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
+from pyredis_cluster.client.protocol.error_texts import ALREADY_EXISTS
+
 from ..execution.context import NodeContext
 from ..execution.secrets import mentions_password
 from ..host.logging import user_data
@@ -126,7 +128,7 @@ class Functions:
         name = parse_shebang(code)[0]
         known = self.libraries.get(name)
         if known is not None and not replace and not (known.is_adopted and known.code == code):
-            raise CommandError(f"Library '{as_text(name)}' already exists")
+            raise CommandError(f"Library '{as_text(name)}' {ALREADY_EXISTS}")
         self._link([self._build(code, is_saved=False)], replace=True)
         return name
 
@@ -270,7 +272,7 @@ class Functions:
         """Install all of the libraries, or none if a name conflicts or they are too large."""
         replaced = {library.name for library in libraries} & self.libraries.keys()
         if replaced and not replace:
-            raise CommandError(f"Library {as_text(min(replaced))} already exists")
+            raise CommandError(f"Library {as_text(min(replaced))} {ALREADY_EXISTS}")
         self._check_additions([each for each in self.libraries.values() if each.name not in replaced], libraries)
         for name in replaced:
             self.delete(name)
@@ -284,11 +286,11 @@ class Functions:
         functions = {name.lower() for library in kept for name in library.functions}
         for library in added:
             if library.name in names:
-                raise CommandError(f"Library '{as_text(library.name)}' already exists")
+                raise CommandError(f"Library '{as_text(library.name)}' {ALREADY_EXISTS}")
             names.add(library.name)
             for name in library.functions:
                 if name.lower() in functions:
-                    raise CommandError(f"Function {as_text(name)} already exists")
+                    raise CommandError(f"Function {as_text(name)} {ALREADY_EXISTS}")
             functions.update(map(bytes.lower, library.functions))
         added_bytes, kept_bytes = (sum(each.initial_bytes for each in group) for group in (added, kept))
         if added_bytes and added_bytes + kept_bytes > self._runner.engine.code_max_bytes:

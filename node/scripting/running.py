@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import hiredis
+from pyredis_cluster.client.protocol.error_texts import SCRIPT_REJECTED
 
 from ..execution.acl.user import User
 from ..execution.admission import Admission
@@ -36,7 +37,7 @@ from ..host.system import HOST
 from ..networking.outgoing import Outgoing
 from ..networking.reactor import Handler, Reactor
 from ..protocol.arguments.numbers import integer_or_none
-from ..protocol.errors import CommandError, InternalError, NotIntegerError, RedirectError
+from ..protocol.errors import DOWN, DOWN_READS_ONLY, CommandError, InternalError, NotIntegerError, RedirectError
 from ..protocol.reply import RESP2, RESP3
 from ..storage.keyspace.slots import key_slot
 from ..version import REDIS_VERSION, REDIS_VERSION_NUMBER
@@ -330,7 +331,7 @@ class ScriptRunner:
             if client.only_slot < 0:
                 client.only_slot = slot
             elif client.only_slot != slot:
-                raise _Rejected("Script attempted to access keys that do not hash to the same slot")
+                raise _Rejected(f"{SCRIPT_REJECTED} access keys that do not hash to the same slot")
 
     def admit_reply(self, size_bytes: int) -> bool:
         assert self.caller is not None
@@ -485,8 +486,8 @@ def number_of_keys(args: list[bytes], is_eval: bool) -> int:
 
 def _redirect_message(redirect: RedirectError) -> str:
     """Translate a redirect into a script error (Redis: scriptVerifyClusterState)."""
-    if redirect.message.endswith("only accepts read commands"):
-        return "Script attempted to execute a write command while the cluster is down and readonly"
-    if redirect.message == "The cluster is down":
-        return "Script attempted to execute a command while the cluster is down"
-    return "Script attempted to access a non local key in a cluster node"
+    if redirect is DOWN_READS_ONLY:
+        return f"{SCRIPT_REJECTED} execute a write command while the cluster is down and readonly"
+    if redirect is DOWN:
+        return f"{SCRIPT_REJECTED} execute a command while the cluster is down"
+    return f"{SCRIPT_REJECTED} access a non local key in a cluster node"

@@ -40,7 +40,7 @@ from ..execution.observability.sampler import Sampler
 from ..execution.output_limits import OutputLimits
 from ..execution.pubsub.channels import PubSub
 from ..execution.pubsub.tracking import Tracking
-from ..host import internal_errors
+from ..host import internal_errors, log_texts
 from ..host.allocated import Allocated
 from ..host.clock import Clock
 from ..host.controlled_clock import ClockFile, ControlledClock
@@ -400,7 +400,7 @@ class Server(KeyspaceHooks, ABC):
                 run_logging_errors("exit hook", hook)
         if self._load_failure is not None:
             raise self._load_failure
-        log.warning("pyredis-node is now ready to exit, bye bye...")
+        log.warning("pyredis-node %s, bye bye...", log_texts.SHUTDOWN_COMPLETE)
         return self.exit_status
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
+
 from ..cluster.bus import Bus
 from ..cluster.catalog.catching_up import CatchingUp
 from ..cluster.catalog.metadata import SharedMetadata
@@ -72,7 +74,6 @@ from .startup import Loader
 IDLE_CRON_SLOWDOWN = 5
 IDLE_AFTER_MS = 2000
 IDLE_COMMANDS_PER_SECOND = 10
-_NO_CLUSTER = "This instance has cluster support disabled"
 
 
 class DataNode(Server):
@@ -356,13 +357,13 @@ class DataNode(Server):
     def cluster(self) -> Cluster:
         """This node's view of the cluster. Raises `CommandError` unless cluster-enabled is set."""
         if self._cluster is None:
-            raise CommandError(_NO_CLUSTER)
+            raise CommandError(CLUSTER_DISABLED)
         return self._cluster
 
     @property
     def bus(self) -> Bus:
         if self._bus is None:
-            raise CommandError(_NO_CLUSTER)
+            raise CommandError(CLUSTER_DISABLED)
         return self._bus
 
     @property

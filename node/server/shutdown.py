@@ -19,6 +19,7 @@ from ..execution.blocking import Blocking
 from ..execution.client import Client
 from ..execution.context import NodeContext
 from ..execution.pausing import FOREVER_MS, PausePurpose
+from ..host import log_texts
 from ..persistence.aof.manager import AppendOnlyFile
 from ..persistence.snapshots import Persistence
 from ..protocol.arguments.options import Options, flag
@@ -218,7 +219,7 @@ class Shutdown:
         self._log_replicas()
         self.is_clean = self._save(options)
         if not self.is_clean and not options.force:
-            log.warning("Errors trying to shut down the server. Check the logs for more information.")
+            log.warning("%s. Check the logs for more information.", log_texts.SHUTDOWN_REFUSED)
             self._cancel()
             return False
         self._become_idle()

@@ -15,6 +15,7 @@ from ...execution.acl.users import Users
 from ...execution.client import Client
 from ...execution.context import NodeContext
 from ...execution.memory.eviction_hold import LIMIT_SETTINGS, EvictionHold
+from ...host import log_texts
 from ...networking.reactor import Reactor
 from ...protocol.errors import CommandError, as_text
 from ...storage.keyspace import metadata
@@ -195,7 +196,7 @@ class CatalogService:
         oldest = self.catalog.stamp.version - len(self.catalog.history) + 1
         for version, (change_id, summary) in enumerate(self.catalog.history.items(), oldest):
             if change_id not in self._logged_history:
-                self._driver.report("notice", f"Catalog: {summary} (version {version}).")
+                self._driver.report("notice", f"{log_texts.CATALOG_CHANGED}{summary} (version {version}).")
         self._logged_history = self.catalog.history
         if self.catalog.stamp.version:
             self._reactor.update_clock()

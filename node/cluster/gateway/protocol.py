@@ -12,6 +12,8 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple
 
+from pyredis_cluster.client.protocol.error_texts import MAX_CLIENTS
+
 from ...protocol.reply import encode_message
 
 Args = list[bytes]
@@ -131,6 +133,6 @@ class Handshake:
         if len(self._received) > HANDSHAKE_MAX_BYTES:
             return b"-ERR The reply to the handshake is too long"
         lines = self._received.split(b"\r\n")
-        if len(lines) > 1 and lines[0].startswith((b"-ERR max number of clients", b"-DENIED")):
+        if len(lines) > 1 and lines[0].startswith((f"-ERR {MAX_CLIENTS}".encode(), b"-DENIED")):
             return lines[0]  # Sent on connecting, instead of any reply.
         return lines[self._expected - 1] if len(lines) > self._expected else None

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
+from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...execution.client import (
@@ -203,7 +204,7 @@ class Session:
         if name == "script|exists" and client.db.pinned_slot is not None:
             route = Route.PRIMARY
         if route is Route.CLUSTER:
-            raise CommandError("This instance has cluster support disabled")
+            raise CommandError(CLUSTER_DISABLED)
         if route is Route.UNSUPPORTED:
             what = "Setting a node's address or directory" if name == "config|set" else f"'{name}'"
             raise CommandError(f"{what} is not supported through the gateway. Connect to a node instead.")

@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 import trio
+from pyredis_cluster.client.protocol.error_texts import ALREADY_EXISTS
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 
@@ -55,8 +56,6 @@ TAIL_MAX_BYTES = 256 << 20
 SNAPSHOT_TIMEOUT_MS = 60_000
 """The job fails if the snapshot's child produces nothing for this long."""
 
-LIBRARY_EXISTS_SUFFIX = "already exists"
-"""The end of the FUNCTION LOAD error for a library or function that the target already has. It keeps its own."""
 
 SILENCE_TIMEOUT_MS = 10_000
 """The job fails if the target takes this long to accept the connection or to send an expected reply."""
@@ -376,7 +375,7 @@ class OutgoingMigration:
         for reply in replies:
             if isinstance(reply, ResponseError):
                 may_retry = is_handoff and reply.code == STALE_EPOCH and not self._is_taking_back
-                if not (may_retry or reply.message.endswith(LIBRARY_EXISTS_SUFFIX)):
+                if not (may_retry or reply.message.endswith(ALREADY_EXISTS)):  # The target keeps its own libraries.
                     # After an error reply, the target has not claimed the slots and never will.
                     self._end(JobState.FAILED, f"the target refused: {reply}")
                     return

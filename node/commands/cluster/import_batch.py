@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE
+
 from ...execution.client import CLIENT_MIGRATION, Client
 from ...execution.command import Command, key
 from ...protocol.arguments.numbers import integer_or_none
@@ -94,7 +96,7 @@ def _parse_batch(client: Client, encoded: bytes) -> list[_Write]:
             if found.name == "select":
                 index = integer_or_none(args[1])
                 if index is None or not 0 <= index < len(databases):
-                    raise CommandError("DB index is out of range")
+                    raise CommandError(BAD_DATABASE)
                 client.db = databases[index]
                 continue
             database = client.db

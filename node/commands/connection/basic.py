@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE, SELECT_IN_CLUSTER
+
 from ...execution.acl.auth import authenticate, block_if_throttled, reset_to_default_user
 from ...execution.acl.users import DEFAULT_USER, Users
 from ...execution.client import (
@@ -71,9 +73,9 @@ def select(client: Client, args: list[bytes]) -> bytes:
     """
     index = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX)
     if client.config.cluster_enabled and index and client.config.cluster_databases == 1:
-        raise CommandError("SELECT is not allowed in cluster mode")
+        raise CommandError(SELECT_IN_CLUSTER)
     if not 0 <= index < len(client.db.keyspace.databases):
-        raise CommandError("DB index is out of range")
+        raise CommandError(BAD_DATABASE)
     client.select(index)
     client.waiting_offset = client.context.journal.offset  # Redis updates this after every command
     return OK

@@ -8,6 +8,8 @@ from __future__ import annotations
 from functools import partial
 from itertools import repeat
 
+from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE
+
 from ...execution.client import CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command, key, keys
 from ...execution.scope import visible_slots
@@ -234,7 +236,7 @@ _parse_index = partial(parse_integer_between, low=-INT_MAX - 1, high=INT_MAX)
 def _database(client: Client, index: int) -> Database:
     databases = client.db.keyspace.databases
     if not 0 <= index < len(databases):
-        raise CommandError("DB index is out of range")
+        raise CommandError(BAD_DATABASE)
     return databases[index]
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
+
 from ...cluster.catalog.local import Plan
 from ...cluster.catalog.model import BACKUP, EVICTION, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.revocations import plan_revocations
@@ -21,12 +23,12 @@ from ..docs import container_help
 
 _READ = "admin noscript loading stale"
 _CHANGE = f"{_READ} no_multi"
-_UNFINISHED = CommandError("The change has not finished. It may still take effect")
+_UNFINISHED = CommandError("The change has not finished. It may still take effect", "NOQUORUM")
 
 
 def _find_service(server: DataNode, client: Client) -> CatalogService:
     if server.catalog is None or client.backend is not None:  # A gateway acts as a standalone server.
-        raise CommandError("This instance has cluster support disabled")
+        raise CommandError(CLUSTER_DISABLED)
     return server.catalog
 
 

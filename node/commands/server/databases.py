@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from itertools import chain
 
+from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE
+
 from ...execution.client import Client
 from ...execution.command import command
 from ...execution.scope import check_script_scope, scan_database, visible_slots
@@ -188,7 +190,7 @@ def swapdb(client: Client, args: list[bytes]) -> bytes:
     first = parse_integer_between(args[1], -INT_MAX - 1, INT_MAX, "invalid first DB index")
     second = parse_integer_between(args[2], -INT_MAX - 1, INT_MAX, "invalid second DB index")
     if not all(0 <= index < len(keyspace.databases) for index in (first, second)):
-        raise CommandError("DB index is out of range")
+        raise CommandError(BAD_DATABASE)
     if first == second:
         keyspace.dirty += 1
     else:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE
+
 from ...execution.client import CLIENT_PRIMARY, Client
 from ...execution.command import command
 from ...modules import replies
@@ -40,7 +42,7 @@ def _has_replace(options: list[bytes]) -> bool:
 
 def _parse(client: Client, args: list[bytes]) -> tuple[Database, int, Changes]:
     databases = client.db.keyspace.databases
-    index = parse_integer_between(args[2], 0, len(databases) - 1, "DB index is out of range")
+    index = parse_integer_between(args[2], 0, len(databases) - 1, BAD_DATABASE)
     version = parse_integer_between(args[3], 0, INT64_MAX, "Invalid version")
     return databases[index], version, metadata.decode_changes(args[4])
 

@@ -32,7 +32,6 @@ class Permission(IntFlag):
 _PERMISSIONS = {b"R": Permission.READ, b"W": Permission.WRITE}
 _SIGNS = {Permission.READ | Permission.WRITE: b"~", Permission.READ: b"%R~", Permission.WRITE: b"%W~"}
 
-UNKNOWN_COMMAND = "Unknown command or category name in ACL"
 SYNTAX_ERROR = "Syntax error"
 _PATTERN_AFTER_WILDCARD = (
     "Adding a pattern after the * pattern (or the '{0}' flag) is not valid and does not have any effect. "
@@ -51,6 +50,13 @@ def permission_for(flags: str) -> Permission:
 
 class RuleError(Exception):
     """A rule is invalid. The message matches Redis's."""
+
+
+class UnknownCommandError(RuleError):
+    """A rule names a command or a category that does not exist."""
+
+    def __init__(self) -> None:
+        super().__init__("Unknown command or category name in ACL")
 
 
 CHANNEL_COMMANDS = {
@@ -192,7 +198,7 @@ class Selector:
     def _apply_category_rule(self, rule: bytes) -> None:
         category = rule[2:].decode("utf-8", "replace")
         if category not in all_categories():
-            raise RuleError(UNKNOWN_COMMAND)
+            raise UnknownCommandError
         commands = find_category(self._commands, category)
         self.allowed = self.allowed | commands if rule[:1] == b"+" else self.allowed - commands
         self.first_arguments = {each: words for each, words in self.first_arguments.items() if each not in commands}
@@ -205,7 +211,7 @@ class Selector:
         if command is not None:
             self._set_allowed(command, rule[:1] == b"+")
         elif rule[:1] == b"-" or not bar or (parent := find(name)) is None or parent.subcommands:
-            raise RuleError(UNKNOWN_COMMAND)
+            raise UnknownCommandError
         elif parent.parent is not None:
             raise RuleError("Allowing first-arg of a subcommand is not supported")
         elif not argument or has_blanks(argument):

@@ -24,7 +24,7 @@ from ..secrets import REDACTED, redact
 from .categories import acl_categories
 from .log import AclLog
 from .login_throttle import LoginThrottle
-from .rules import UNKNOWN_COMMAND, RuleError, has_blanks, merge_selector_args
+from .rules import RuleError, UnknownCommandError, has_blanks, merge_selector_args
 from .user import User
 
 log = logging.getLogger("pyredis")
@@ -299,7 +299,7 @@ class Users:
             try:
                 user.apply(rule.strip(b"\t\r\n"), all_channels=self._all_channels)
             except RuleError as error:
-                if str(error) == UNKNOWN_COMMAND:
+                if isinstance(error, UnknownCommandError):
                     errors[f"{location}: Error in applying operation '{as_text(rule)}': {error}. "] = None
                 elif not errors:
                     errors[f"{location}: {error}. "] = None

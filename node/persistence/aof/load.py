@@ -14,6 +14,8 @@ from functools import partial
 from pathlib import PurePath
 from typing import BinaryIO, Final
 
+from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
+
 from ...execution.client import Client
 from ...execution.context import NodeContext
 from ...execution.dispatch.replay import UNKNOWN, Replayer, ReplayError
@@ -348,7 +350,7 @@ class _CommandReader:
 
     def _on_command_error(self, reply: bytes, name: str) -> None:
         """Skip a failed command, as Redis does, unless the cause may lie with this node rather than the file."""
-        if name == UNKNOWN and b"unknown command" in reply:
+        if name == UNKNOWN and UNKNOWN_COMMAND.encode() in reply:
             command = reply.partition(b"'")[2].partition(b"'")[0].decode("utf-8", "backslashreplace")
             raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
         reason = user_data(reply[1:-2].decode(errors="replace"))
