@@ -19,7 +19,7 @@ from .host.memory import (
     warn_of_container_limit,
     warn_of_overcommit,
 )
-from .networking.listeners import ListenError, require_free_client_ports
+from .networking.listeners import ListenError, listen, require_free_client_ports
 from .server.base import Server
 from .server.data_node import DataNode
 from .server.dataless import RelayServer, SentinelServer
@@ -62,6 +62,15 @@ def create_server(config: Config) -> Server:
     server.before_serving.append(metrics.listen)
     server.tasks.append(metrics.run)
     return server
+
+
+def _require_free_ports(config: Config) -> None:
+    """Raise ListenError if a TCP port is in use, before the node has created any lock file."""
+    require_free_client_ports(config)
+    for port in filter(None, (config.metrics_port, config.cluster_enabled and config.gateway_port)):
+        for address in config.bind:
+            if sock := listen(address, port, backlog=None):
+                sock.close()
 
 
 def _configure_process(server: Server, supervision: Supervision) -> None:
@@ -142,7 +151,7 @@ def run_node(config: Config, on_ready: Callable[[Server], None] | None = None) -
     supervision.started()
     try:
         watch_open_files(config)
-        require_free_client_ports(config)
+        _require_free_ports(config)
         server = create_server(config)
         _configure_process(server, supervision)
         status = trio.run(_serve, server, supervision, on_ready, strict_exception_groups=True)

@@ -62,7 +62,7 @@ from .ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, reachable_host, require
 from .processes import ProcessHandle
 from .sentinel import plan_group, select_settings
 from .shutdown import shut_down
-from .startup import NodeProbe, spawn_all, wait_until_serving
+from .startup import NodeProbe, require_login, spawn_all, wait_until_serving
 
 DESCRIPTION_VERSION = 1
 DATABASES = 16
@@ -461,6 +461,10 @@ class LaunchedCluster:
             for node in self.nodes
             if node.process is not None
         }
+
+    def require_login(self, access: Access) -> None:
+        """Raise NodeRefused if the password is wrong, in which case waiting for the nodes would not help."""
+        require_login(self._probe_nodes(access).values())
 
     def wait_until_ready(self, access: Access, timeout_s: float = READY_TIMEOUT_S) -> list[Member]:
         """Wait until all nodes are healthy, agree and are in sync. Return them, or raise ClusterUnready."""

@@ -117,3 +117,15 @@ def wait_until_serving(node: NodeProbe, members: Collection[NodeProbe]) -> None:
                 f"End of {log_path}:\n{processes.log_tail(log_path)}"
             )
         time.sleep(_START_POLL_S)
+
+
+def require_login(members: Collection[NodeProbe]) -> None:
+    """Raise NodeRefused if a node rejects the login, unless that node may have missed a change of the password."""
+    versions = [each.read_catalog_version() for each in members]
+    for node, version in zip(members, versions, strict=True):
+        try:
+            with suppress(NodeUnreachable), node.connect() as connection:
+                connection.call("PING")
+        except NodeRefused as error:
+            if error.code in ("NOAUTH", "WRONGPASS") and version == max(versions):
+                raise

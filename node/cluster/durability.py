@@ -21,7 +21,7 @@ from ..execution.connection import close_unanswered
 from ..execution.context import NodeContext
 from ..execution.dispatch.replay import RECORD
 from ..networking.reactor import Reactor
-from ..protocol.errors import CommandError
+from ..protocol.errors import DOWN, CommandError
 from ..protocol.reply import OK
 from ..replication.replication import Replication
 from ..scripting.scripting import Scripting
@@ -31,7 +31,6 @@ from .core_setup import CORE_DIRECTIVES
 from .critical import CORE_INPUT, CORE_SECTION
 from .driver import CoreDriver
 from .held_output import HeldOutput
-from .routing import DOWN
 
 HANDSHAKE_WAIT_MS: Final = 1000
 """How long a replica's handshake waits for this node to become the leader."""

@@ -10,10 +10,9 @@ from ..execution.command import CHECK_WRITE, Command
 from ..execution.connection import Connection
 from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
-from ..protocol.errors import CommandError
+from ..protocol.errors import DOWN, CommandError
 from .bus import Bus
 from .driver import CoreDriver
-from .routing import DOWN
 
 log = logging.getLogger("pyredis")
 

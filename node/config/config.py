@@ -20,7 +20,7 @@ from ..protocol.errors import CommandError, LoadingError, SyntaxError_, as_text
 from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
 from .kinds import ConfigError, Directive, Flags, quote_argument
-from .table import DEPRECATED, DIRECTIVES, REDIS_MODULE_NAMES, SECRET_LINES, by_name, is_shared
+from .table import DEPRECATED, DIRECTIVES, REDIS_MODULE_NAMES, SECRET_LINES, by_name, is_of_module, is_shared
 from .text import argv_to_lines, strip_line
 
 log = logging.getLogger("pyredis")
@@ -175,7 +175,7 @@ class Config:
             if not line or line.startswith(b"#"):
                 continue
             name = as_text(line.split(maxsplit=1)[0]).lower()
-            if "." in REDIS_MODULE_NAMES.get(name, name) and name not in self.table:
+            if is_of_module(name) and name not in self.table:
                 self._module_lines.append((number, line))
                 continue
             try:
@@ -234,17 +234,14 @@ class Config:
         elif not (name in DEPRECATED and len(args) == 1):
             raise ConfigError("Bad directive or wrong number of arguments")
 
-    @classmethod
-    def check_settings(cls, settings: Sequence[tuple[str, str]]) -> None:
-        """Raise ConfigError if a file with these names and quoted values would not load. Skip those of modules."""
-        config = cls()
+    def apply_settings(self, settings: Sequence[tuple[str, str]]) -> None:
+        """Apply names and quoted values as a file would. A ConfigError names the setting instead of a line."""
         for name, value in settings:
             try:
-                if "." not in REDIS_MODULE_NAMES.get(name.lower(), name):
-                    config._apply_line(_encode(f"{name} {value}"), number=0, depth=0)
+                self._apply_line(_encode(f"{name} {value}"), number=0, depth=0)
             except ConfigError as error:
-                raise ConfigError(f"cannot set '{name}': {error}.{config._suggest_name(name.lower())}") from None
-        for name in filter(config._is_rejected, config.table):
+                raise ConfigError(f"cannot set '{name}': {error}.{self._suggest_name(name.lower())}") from None
+        for name in filter(self._is_rejected, self.table):
             raise ConfigError(UNSUPPORTED.format(name))
 
     def _suggest_name(self, name: str) -> str:

@@ -437,6 +437,11 @@ REDIS_MODULE_NAMES = {
 """The directives of built-in modules, by the names that they have in Redis."""
 
 
+def is_of_module(name: str) -> bool:
+    """Return whether only a module can define a directive of this name."""
+    return "." in REDIS_MODULE_NAMES.get(name.lower(), name)
+
+
 def is_per_node(name: str) -> bool:
     """Return whether a directive cannot have the same value on all nodes."""
     return name.startswith(("port", "tls-port", "bind", "dir")) or "-announce-" in name

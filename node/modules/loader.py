@@ -198,3 +198,10 @@ def list_modules(modules: Iterable[LoadedModule], client: Client) -> bytes:
         {"name": each.module.name, "ver": each.module.version, "path": each.source, "args": []} for each in modules
     ]
     return encode_reply(entries, client.resp)
+
+
+def declare_directives(config: Config, built_in: Sequence[Module]) -> None:
+    """Add the directives of all modules to a config that no node uses, to check values. Raises ModuleError."""
+    for module in (*built_in, *map(load_source, config.modules)):
+        for directive in module._directives:
+            config.add_directive(directive._definition, directive._definition.default, lambda _: None)

@@ -49,7 +49,7 @@ from ..host.platform import IS_FORK_SAFE
 from ..host.system import HOST
 from ..modules.builtin import BUILT_IN_MODULES
 from ..modules.listeners import KeyspaceListeners
-from ..modules.loader import Modules
+from ..modules.loader import Modules, declare_directives
 from ..modules.observers import Observers
 from ..modules.services import Shards
 from ..modules.tasks import Tasks
@@ -74,6 +74,11 @@ from .startup import Loader
 IDLE_CRON_SLOWDOWN = 5
 IDLE_AFTER_MS = 2000
 IDLE_COMMANDS_PER_SECOND = 10
+
+
+def declare_module_directives(config: Config) -> None:
+    """Let a tool check module settings without building a node. Raises ModuleError."""
+    declare_directives(config, BUILT_IN_MODULES)
 
 
 class DataNode(Server):
@@ -296,9 +301,9 @@ class DataNode(Server):
         """Create the cluster core and its connections to the other members. Raises ListenError."""
         config, reactor = self.config, self.reactor
         self.bus_secret = secret = BusSecret(config)
+        sockets = bind_sockets(config, secret)  # First, so that a port in use leaves no lock file.
         file = NodesFile(config.cluster_config_file)
         saved = file.load()
-        sockets = bind_sockets(config, secret)
         if saved is not None and not self.config.cluster_allow_data_loss:
             store.require(saved.catalog_vote.stamp)
         record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -12,7 +12,7 @@ import click
 from click.core import ParameterSource
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import ConfigError, quote_argument
-from pyredis_cluster.node.config.table import SECRET_LINES
+from pyredis_cluster.node.config.table import SECRET_LINES, is_of_module
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
@@ -148,7 +148,7 @@ def create(
     directives = _list_directives(durability_settings(durability, replicas), settings, access)
     directives += map(module_directive, modules)
     place = directory or DEFAULT_DIRECTORY
-    _check_settings(select_settings([*settings], is_sentinel=False) if standalone or sentinel else settings)
+    _check_settings(select_settings([*settings], is_sentinel=False) if standalone or sentinel else settings, modules)
     require_no_cluster(place, [*_repeat_options(ctx, given - {"directory", "port", "gateway_port"})])
     # Validate the layout before starting anything.
     plan_layout([Address("127.0.0.1", number) for number in range(1, nodes + 1)], replicas)
@@ -199,14 +199,28 @@ def _list_directives(
     return [*kept, *settings, *_password_directives(access, given)]
 
 
-def _check_settings(settings: Sequence[tuple[str, str]]) -> None:
+def _check_settings(settings: Sequence[tuple[str, str]], modules: Sequence[str]) -> None:
     """Reject an invalid --set here, because a node would blame a line of a file that the user has never seen."""
     for name, value in settings:
         check_setting(name, value)
+    config = Config()
     try:
-        Config.check_settings(settings)
+        config.apply_settings([each for each in settings if not is_of_module(each[0])])
+        if of_modules := [each for each in settings if is_of_module(each[0])]:
+            config.apply_settings([*map(module_directive, modules)])
+            _check_module_settings(config, of_modules)
     except ConfigError as error:
         raise click.BadParameter(str(error), param_hint="--set") from None
+
+
+def _check_module_settings(config: Config, settings: Sequence[tuple[str, str]]) -> None:
+    # These imports are slow, and few clusters need them.
+    from pyredis_cluster.node.modules.sources import ModuleError
+    from pyredis_cluster.node.server.data_node import declare_module_directives
+
+    with suppress(ModuleError):  # The node reports a broken module, with its traceback.
+        declare_module_directives(config)
+        config.apply_settings(settings)
 
 
 def _repeat_options(ctx: click.Context, names: set[str]) -> Iterator[object]:

@@ -108,6 +108,7 @@ def _start(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[Launche
     with operator.console.status(f"starting {counted(len(nodes), 'node')}"):
         cluster.start(nodes, access)
     if all(node.alive for node in cluster.nodes):
+        cluster.require_login(access)
         with operator.console.status("waiting for the nodes to agree and the replicas to sync"):
             if cluster.sentinel_addresses:
                 wait_for_group(cluster.addresses, access)

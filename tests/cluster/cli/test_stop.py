@@ -140,6 +140,13 @@ def test_start_waits_while_a_node_is_loading(cluster: LaunchedCluster, monkeypat
         assert run("start", "--dir", cluster.directory).exit_code == 0
 
 
+def test_start_does_not_wait_for_a_node_that_rejects_the_password(cluster: LaunchedCluster) -> None:
+    result = run("start", "--dir", cluster.directory, "--user", "nobody", "--password", "wrong")
+    assert result.exit_code == 1
+    assert "WRONGPASS" in result.output
+    assert "timed out" not in result.output
+
+
 def test_failed_start_leaves_the_other_nodes_running(cluster: LaunchedCluster) -> None:
     assert run("add-node", "--port", free_port(), "--dir", cluster.directory).exit_code == 0
     config = cluster.node_directory(LaunchedCluster.load(cluster.directory).nodes[1].port) / CONFIG_NAME
