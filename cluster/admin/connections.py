@@ -83,7 +83,7 @@ def _context_of(files: TlsFiles) -> ReloadingContext:
     try:
         return ReloadingContext(lambda: ClientOptions(**files.client_options).tls, files.cacert, files.cert, files.key)
     except OSError as error:
-        raise OperatorError(f"cannot load the TLS files: {error}") from error
+        raise OperatorError(f"cannot load the TLS files: {error}. Check --cacert, --cert and --key.") from error
 
 
 @dataclass(frozen=True, slots=True)

@@ -224,14 +224,17 @@ def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: boo
         if not read_member(member.connection).myself.ranges:
             raise
         invite(Topology({each.node_id: each for each in others}), [member])
-        raise OperatorError(f"{member.address} has just taken over slots, so it stays a member") from None
+        raise OperatorError(
+            f"{member.address} has just taken over slots, so it stays a member. To remove it, first fail "
+            "over or move its slots away."
+        ) from None
     if will_rejoin:
         member.connection.call("CLIENT", "KILL", "TYPE", "normal")
 
 
 def _require_removable(topology: Topology, node_id: str, allowed: Collection[Risk]) -> NodeView:
     if (view := topology.views.get(node_id)) is None:
-        raise OperatorError(f"the cluster has no node {node_id}")
+        raise OperatorError(f"the cluster has no node {node_id}. Run `status` to list the nodes.")
     name, member = view.address or node_id, topology.members.get(node_id)
     if node_id in topology.owners.values():
         raise OperatorError(f"{name} still owns slots. Move them first with `rebalance --weight {node_id[:8]}=0`")

@@ -141,7 +141,10 @@ class DataEffects:
         for database in changed:
             database.served = self.router.served_in(database)
         if any(database.size for database in changed):
-            log.warning("The cluster has another cluster-unsharded-databases, so some keys are now in the wrong slots.")
+            log.warning(
+                "The cluster has another cluster-unsharded-databases, so some keys are now in the wrong "
+                "slots. This node sets its data aside. Run `pyredis-cluster check` to find the copy."
+            )
             self.durability.set_data_aside()
         if changed:
             self.router.refresh()

@@ -143,7 +143,11 @@ class CoreDriver:
             self._save(effect.render(), durable=effect.durable)
         except OSError as error:
             if not effect.is_required:  # To exit would cost the data that this disk cannot save either.
-                log.warning("Cannot update the cluster config file: %s", error)
+                log.warning(
+                    "Cannot update the cluster config file: %s. Check the disk now: this node exits if it cannot "
+                    "save a vote or an epoch.",
+                    error,
+                )
                 return
             log.critical("Fatal: can't update cluster config file: %s", error)
             # As in Redis, exit at once rather than act on a vote or an epoch that is not on disk.

@@ -42,8 +42,16 @@ _RECORD_AUX: Final = b"cluster-record"
 _UNFLAGGED_READS: Final = frozenset({"cluster|getkeysinslot", "fcall", "function|dump", "function|list"})
 """The commands that can reveal keys or functions without having the flag `readonly`."""
 _NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
-_UNREPLICATED: Final = CommandError("The latest writes are not on enough replicas to be read.", "NOREPLICAS")
-_NOT_LEADER: Final = CommandError("This node is not known to have all committed writes", "NOMASTERLINK")
+_UNREPLICATED: Final = CommandError(
+    "The latest writes are not on enough replicas to be read. Run `pyredis-cluster check` to find"
+    " the missing replicas.",
+    "NOREPLICAS",
+)
+_NOT_LEADER: Final = CommandError(
+    "This node is not known to have all committed writes, so replicas cannot sync from it yet. If"
+    " that lasts, run `pyredis-cluster check`",
+    "NOMASTERLINK",
+)
 
 
 @dataclass(eq=False, kw_only=True)
@@ -234,7 +242,9 @@ class Durability:
                 self.set_data_aside()
             except OSError as error:
                 raise LoadError(
-                    f"The data is not of the shard in nodes.conf, and cannot be set aside: {error}"
+                    "The data files belong to another shard than nodes.conf names, and cannot be set aside: "
+                    f"{error}. Check the free space and the permissions of the node's directory, and start the "
+                    "node again."
                 ) from error
 
     def set_data_aside(self) -> None:

@@ -101,6 +101,10 @@ class Fence:
         self._reactor.commit_barrier.remove(self._release_replies)
         held, self._held = self._held, []
         if not self.await_confirmation():
-            log.warning("This node may have been replaced. Closing %d connections instead of replying.", len(held))
+            log.warning(
+                "This node may have been replaced. Closing %d connections instead of replying. Their last "
+                "writes may be lost. `pyredis-cluster events` shows whether there was a failover.",
+                len(held),
+            )
             for connection in held:
                 connection.close("this node may have been replaced")

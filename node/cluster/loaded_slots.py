@@ -21,7 +21,10 @@ def list_unowned_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:
     if not any(map(len, keyspace.databases)):
         return []
     if core.myself.is_witness:
-        log.warning("This node is a witness, so the loaded keys are not accessible.")
+        log.warning(
+            "This node is a witness, so the loaded keys are not accessible. To read them, start a "
+            "standalone node on a copy of the data files."
+        )
         return []
     owners, importing = core.slot_map.owners, core.slot_map.importing
     slots = [slot for slot in keyspace.list_used_slots() if owners[slot] is not core.myself and slot not in importing]

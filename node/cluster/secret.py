@@ -53,7 +53,10 @@ class BusSecret:
         """Reload `cluster-secret-file`, which is how a running cluster rotates its secret."""
         config = self._config
         if config.cluster_secret:
-            raise ConfigError("cluster-secret is set, which takes precedence")
+            raise ConfigError(
+                "cluster-secret is set, which takes precedence. To use a file, remove cluster-secret from the"
+                " config and restart"
+            )
         if not config.cluster_secret_file:
             raise ConfigError("the secret of a running cluster cannot be removed")
         found = read_secrets("", config.cluster_secret_file)

@@ -86,7 +86,11 @@ class BusStreams:
                 if error.errno != errno.EADDRINUSE:
                     return  # The host lacks this address. Binding the UDP socket has shown that it is optional.
                 if not is_logged:
-                    log.warning("The cluster bus's TCP port %d is in use. Retrying.", self._sockets.port)
+                    log.warning(
+                        "The cluster bus's TCP port %d is in use. Retrying. If that lasts, stop the process that uses"
+                        " the port, or change cluster-port.",
+                        self._sockets.port,
+                    )
                     is_logged = True
                 await trio.sleep(LISTEN_RETRY_SECONDS)
             else:
@@ -203,7 +207,11 @@ class BusStreams:
             yield
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             if isinstance(error.__cause__, ssl.SSLError) and self._tls_warnings.acquire(self._driver.now_ms()):
-                log.warning("TLS with another node's cluster bus failed: %s", error.__cause__)
+                log.warning(
+                    "TLS with another node's cluster bus failed: %s. Check tls-cluster, the certificate and the "
+                    "CA on both nodes.",
+                    error.__cause__,
+                )
 
     async def _answer_exchange(self, handshake: Handshake) -> None:
         await self._exchange(handshake.stream, initiator=False)

@@ -92,13 +92,20 @@ class SetAsideFiles:
             self._add(path)
 
     def _add(self, path: PurePath) -> None:
-        log.warning("This node may have writes that its shard lacks. Its data was saved in %s.", path)
+        log.warning(
+            "This node may have writes that its shard lacks. Its data was saved in %s. Recover any keys "
+            "that you need from that copy, and then delete it.",
+            path,
+        )
         self._paths.append(path)
         while len(self.paths()) > FILES_MAX:
             # Otherwise a primary that keeps restarting empty would push out the one copy that matters.
             largest = max(reversed(self._paths), key=_measure)
             self._paths.remove(oldest := next(each for each in self._paths if each != largest))
-            log.warning("Deleting the set-aside copy %s.", oldest)
+            log.warning(
+                "Deleting the set-aside copy %s. To keep the other copies for good, move them to another directory.",
+                oldest,
+            )
             HOST.rmtree(oldest, ignore_errors=True)
             with suppress(OSError):
                 HOST.unlink(oldest)

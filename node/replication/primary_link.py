@@ -207,7 +207,11 @@ class PrimaryLink(Owner):
                     return
             if claim and is_redis:
                 if not isinstance(info := await link.call(b"INFO"), bytes):
-                    log.warning("MASTER rejects INFO, so this replica cannot tell whether it has lost data: %s", info)
+                    log.warning(
+                        "MASTER rejects INFO, so this replica cannot tell whether the master has lost data: %s. Give "
+                        "masteruser the permission +info on the master.",
+                        info,
+                    )
                 text = info.decode(errors="replace") if isinstance(info, bytes) else ""
                 if conflict := claim.find_conflict_with_redis(text, is_promoted=self._order is not _Order.NONE):
                     self._keep_data(conflict)

@@ -312,7 +312,10 @@ class Replication:
     def _accept_partial_transaction(self) -> None:
         """Clear the mark, in the files too, because a primary's data is authoritative."""
         if self._journal.has_partial_transaction:
-            log.warning("This node failed to apply its primary's last command, which may have taken effect in part.")
+            log.warning(
+                "This node failed to apply its primary's last command, which may have taken effect in part. "
+                "This node is now the primary. Find that command earlier in the log, and check its keys."
+            )
             self._journal.has_partial_transaction = False
             self.persistence.scheduled |= bool(self._config.save)
             if self._config.appendonly:
@@ -394,7 +397,11 @@ class Replication:
         except OSError as error:
             if self.append_only.is_node_persistent:
                 raise
-            log.warning("Discarding the data of this node, which has no persistence: %s", error)
+            log.warning(
+                "Discarding the data of this node, which has no persistence: %s. To keep a copy before the "
+                "next full sync, give the node a writable dir with free space.",
+                error,
+            )
             return True
 
     def _set_damaged_files_aside(self) -> None:

@@ -144,7 +144,12 @@ class RestartGuard:
             self._is_saved = True
         except OSError as error:
             if is_news:
-                log.warning("Cannot write %s: %s. A restart will forget Sentinel.", self._marker, error.strerror)
+                log.warning(
+                    "Cannot write %s: %s. After a restart, this server may not know that Sentinel monitors it, "
+                    "and may copy a primary that has lost data. Make the directory writable.",
+                    self._marker,
+                    error.strerror,
+                )
         return is_news
 
     def on_data_loaded(self, offset: int) -> None:

@@ -87,7 +87,12 @@ class SentinelService:
         try:
             rewrite(config, config.path, () if config.aclfile else self._user_lines())
         except OSError as error:
-            log.warning("Cannot save %s: %s. This Sentinel does not vote until it can.", config.path, error.strerror)
+            log.warning(
+                "Cannot save %s: %s. This Sentinel does not vote until it can. Check the free space, and that"
+                " the file and its directory are writable.",
+                config.path,
+                error.strerror,
+            )
             self.context.is_saved, self._save_failed_ms = False, self.context.now_ms
         else:
             self.context.is_saved, self._save_failed_ms = True, NEVER

@@ -17,7 +17,9 @@ from ..driver import CoreDriver
 PAUSE_MS: Final = 1000
 """How long a restarted node holds back all commands, including AUTH. It usually hears from a majority much sooner."""
 _ALSO_SHOW_DATA: Final = ("sync", "psync", "monitor", "cluster|getkeysinslot", "clusterscan")
-_CATCHING_UP: Final = CommandError("This node has not caught up with the cluster's catalog", "CLUSTERDOWN")
+_CATCHING_UP: Final = CommandError(
+    "This node has not caught up with the cluster's catalog. If that lasts, run `pyredis-cluster check`", "CLUSTERDOWN"
+)
 
 
 class CatchingUp:

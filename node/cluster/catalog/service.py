@@ -120,7 +120,11 @@ class CatalogService:
     def _plan_if_member(self, plan: Plan, catalog: Catalog) -> Writes:
         # 1. A member loses its files. 2. Being alone, it is a majority. 3. It joins again, and drops its catalog.
         if not catalog.stamp.version and not any(node.owned for node in self._driver.core.nodes.values()):
-            raise CommandError("This node has not joined a cluster with slots. Nothing was changed", "CLUSTERDOWN")
+            raise CommandError(
+                "This node has not joined a cluster with slots. Nothing was changed. Create the cluster or "
+                "add this node first",
+                "CLUSTERDOWN",
+            )
         return plan(catalog)
 
     def create(self, caller: Client) -> Outcome:
@@ -131,7 +135,9 @@ class CatalogService:
         if not caller.may_block:
             raise CommandError("A change of the cluster's catalog is not supported in a transaction or a script")
         if len(queue.pending) >= PENDING_MAX:
-            raise CommandError("Too many changes of the catalog are in progress", "TRYAGAIN")
+            raise CommandError(
+                "Too many changes of the catalog are in progress. Nothing was changed. Try again later", "TRYAGAIN"
+            )
         user = caller.user
         rights = user.permissions_id, user.credentials_digest()
 

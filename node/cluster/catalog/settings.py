@@ -49,9 +49,12 @@ def check_limits(settings: Mapping[str, str], members: int) -> None:
     trial = Config(**{name.replace("-", "_"): settings[name] for name in settings.keys() & _CLIENT_LIMITS})
     hard_bytes, soft_bytes, _ = trial.client_output_buffer_limit["normal"]
     if any(0 < size < CLIENT_MEMORY_MIN_BYTES for size in (trial.maxmemory_clients, hard_bytes, soft_bytes)):
-        raise CommandError("A limit below 1 MB for normal clients would lock out the tools")
+        raise CommandError(
+            "A limit below 1 MB for normal clients would lock out the tools. Use 0 or at least 1mb for "
+            "maxmemory-clients and client-output-buffer-limit"
+        )
     if trial.maxclients <= 2 * members:
-        raise CommandError("The nodes' own connections would use up maxclients")
+        raise CommandError(f"The nodes' own connections would use up maxclients. Choose a value above {2 * members}")
     if int(settings.get("cluster-node-timeout", NODE_TIMEOUT_MIN_MS)) < NODE_TIMEOUT_MIN_MS:
         raise CommandError(f"With a cluster-node-timeout below {NODE_TIMEOUT_MIN_MS}, the nodes may never agree again")
 
@@ -204,7 +207,10 @@ class SharedUsers:
         is_protected = values.get("protected-mode", _encode(self._config.text("protected-mode"))) == b"yes"
         was_local = {*self._config.bind} <= {"127.0.0.1", "::1", "-::1"} or not self._users.allows_host("0.0.0.0")
         if is_protected and users[DEFAULT_USER].nopass and not was_local:
-            raise CommandError("Without a password, protected-mode would lock out all other hosts")
+            raise CommandError(
+                "Without a password, protected-mode would lock out all other hosts. Keep a password, or turn "
+                "protected-mode off"
+            )
 
     def _find_node_login(
         self, users: Mapping[bytes, User], values: Mapping[str, bytes], lines: Mapping[bytes, bytes]

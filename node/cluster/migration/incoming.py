@@ -39,6 +39,12 @@ BULK_MAX_BYTES = 1 << 40
 CLAIM_TIMEOUT_MS = 1_000
 """How long FINISH waits for another handoff to end. The source waits longer (HANDOFF_TIMEOUT_MS)."""
 
+CANNOT_CLAIM = "The target can't take over slots now: it is failing over or sees the cluster down. Run `check`"
+SLOTS_ARE_OPEN = "Slots are being moved with CLUSTER SETSLOT. Finish that migration, or run `pyredis-cluster fix`"
+_CLAIM_TIMED_OUT = CommandError(
+    "The target can't take over slots now: it waits for a script or for its replicas. Try again later"
+)
+
 CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "function|load", "select"})
 """The commands that the source may send besides writes to keys. CLUSTER RESTOREBATCH checks its own slots."""
 
@@ -237,7 +243,7 @@ class IncomingMigration:
 
         def give_up(client: Client) -> bytes:
             self._cluster.core.clock.back_off(CLAIM_TIMEOUT_MS)
-            return self._claim(epoch) if is_ready() else CommandError("I can't take over slots now").encode()
+            return self._claim(epoch) if is_ready() else _CLAIM_TIMED_OUT.encode()
 
         reply = claim_when_possible()
         if reply is None:
@@ -256,11 +262,11 @@ class IncomingMigration:
         if self._context.state.is_stopping or self._context.state.is_shutting_down:
             raise CommandError("The target is shutting down")
         if self._context.state.is_replica or not cluster.can_hand_off():
-            raise CommandError("I can't take over slots now")
+            raise CommandError(CANNOT_CLAIM)
         if not cluster.is_owned_by(self.job.slots, self.job.source_id):
             raise CommandError("The source does not own the slots")
         if cluster.has_open_slots(self.job.slots):
-            raise CommandError("Slots are being moved with CLUSTER SETSLOT")
+            raise CommandError(SLOTS_ARE_OPEN)
         # A replica that rejects a module's data would never catch up, which would leave the slots with a single copy.
         links = self._primary.links.values()
         if self._context.config.modules and not all(link in links for link in self._replicas):

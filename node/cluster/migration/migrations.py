@@ -32,7 +32,7 @@ from ...replication.replica_link import ReplicaLink
 from ...replication.replication import Replication
 from ...scripting.scripting import Scripting
 from ..cluster import Cluster
-from .incoming import IncomingMigration
+from .incoming import CANNOT_CLAIM, SLOTS_ARE_OPEN, IncomingMigration
 from .job import JOBS_KEPT_MAX, Job, JobState
 from .moved_keys import MovedKeys
 from .outgoing import OutgoingMigration
@@ -50,7 +50,7 @@ REPLICA_SILENCE_MS = 2_500
 """A replica that has not acknowledged anything for this long is not waited for. A healthy one does so every second."""
 
 _NO_MEMORY = CommandError("the slots do not fit within the target's maxmemory: raise it or move fewer slots", "OOM")
-_NOT_PURGED = CommandError("Keys of the slots are still being removed")
+_NOT_PURGED = CommandError("Keys of the slots are still being removed. Try again later")
 
 
 @dataclass(eq=False)
@@ -126,14 +126,14 @@ class Migrations:
             raise CommandError("Slots are not served by this node")
         self._require_not_migrating(job.slots)
         if len(self._waiting) >= OUTGOING_WAITING_MAX:
-            raise CommandError("Too many slot migrations are waiting")
+            raise CommandError("Too many slot migrations are waiting. Try again when some have finished")
         self._log_event(job, "notice", "started")
         self._waiting.append(OutgoingMigration(self, job, address, self._on_outgoing_end))
         self._start_waiting()
 
     def _require_not_migrating(self, slots: Sequence[int]) -> None:
         if self.cluster.has_open_slots(slots):
-            raise CommandError("Slots are being moved with CLUSTER SETSLOT")
+            raise CommandError(SLOTS_ARE_OPEN)
         self.require_no_job(slots)
 
     def require_no_job(self, slots: Sequence[int]) -> None:
@@ -335,7 +335,7 @@ class Migrations:
         if not self.cluster.is_owned_by(job.slots, job.source_id):
             raise CommandError("The source does not own the slots")
         if not self.cluster.can_hand_off():
-            raise CommandError("I can't take over slots now")
+            raise CommandError(CANNOT_CLAIM)
         self._require_not_migrating(job.slots)
 
     def find_incoming(self, client: Client, name: bytes) -> IncomingMigration:

@@ -112,5 +112,10 @@ class MovedKeys:
             with suppress(OSError):
                 HOST.unlink(move.path)
         else:
-            log.warning("The target may not have saved the keys of slot %d. Copies are in %s.", move.slot, move.path)
+            log.warning(
+                "The target may not have saved the keys of slot %d. Copies are in %s. If keys are missing, "
+                "run `pyredis-cluster fix`, and send that file to the slot's owner with `redis-cli --pipe`.",
+                move.slot,
+                move.path,
+            )
             self._kept.append(move.path)

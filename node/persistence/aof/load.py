@@ -150,7 +150,12 @@ class AofLoad:
             return files.size(entry)
         size = inventory.read_synced_size(files.manifest_path, entry)
         if size is not None and size > files.size(entry) and not self._first_with_id:  # Redis has created this AOF.
-            log.warning("%s has been shortened, and lacks writes: %d bytes had been synced.", entry.name, size)
+            log.warning(
+                "%s has been shortened, and lacks writes: %d bytes had been synced. Unless you shortened the "
+                "file on purpose, restore those writes from another node or a backup.",
+                entry.name,
+                size,
+            )
             size = None
         if size is None:
             return 0 if self._first_with_id or files.synced_sizes else None

@@ -50,7 +50,9 @@ POSTPONED_MAX_MS: Final = 2000
 LOG_INTERVAL_MS: Final = 30_000
 """The interval between log messages about a persistent error."""
 
-_REBUILDING = CommandError("The append-only file is being rebuilt after a full sync", "TRYAGAIN")
+_REBUILDING = CommandError(
+    "The append-only file is being rebuilt after a full sync. Writes resume when the rewrite ends", "TRYAGAIN"
+)
 
 
 class BacklogOwner(Protocol):

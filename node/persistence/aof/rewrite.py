@@ -186,7 +186,11 @@ class AofRewriter:
                     self._ok = False
                     self._failures += 1
         except OSError as error:
-            log.warning("Failed to install the rewritten AOF: %s", error)
+            log.warning(
+                "Failed to install the rewritten AOF: %s. Check the free space and the permissions of the "
+                "AOF's directory.",
+                error,
+            )
             self._ok = False
             self._failures += 1
         for path in (temp_path, temporary_rdb_path(child.pid)):
