@@ -1,8 +1,13 @@
 """Choose each version of the catalog with two ballots: Paxos, as for an in-sync set.
 
-The first ballot collects promises for an epoch. The driver then saves a *proposal* under that epoch, and the other
-members fetch it. The second ballot counts those that have saved it. After a change of the members, a node first
-*catches up*, so that it has whatever the earlier members have chosen. docs/internals/catalog.md has the argument.
+Two nodes may change the catalog at once, but a version must have only one content. So a change takes three steps:
+
+1. The proposer collects promises for an epoch. A member that has promised supports no earlier epoch.
+2. The proposer's driver saves a *proposal* under that epoch, and the other members fetch the proposal.
+3. The proposer counts the members that have saved the proposal. Once they are a majority, the version is chosen.
+
+After a join or a removal, a majority of the new members may lack a version that the earlier members have chosen. So a
+node *catches up* before it proposes again. docs/internals/catalog.md has the argument.
 """
 
 from __future__ import annotations
@@ -189,7 +194,11 @@ class CatalogAgreement:
             self._become_idle(wait_ms * (0.5 + self._rng.random()) if self._view.is_large() else 0.0)
 
     def _members_digest(self) -> int:
-        """Return the digest of the members. They are saved, so that this node never votes among earlier ones again."""
+        """Return the digest of the members, and have the members saved if they have changed.
+
+        A vote counts only between nodes with the same digest. Without the save, a restart could take this node back to
+        the earlier members, and let it vote in two groups whose majorities do not overlap.
+        """
         self._follow_members()
         if self._digest is None:
             self._digest = self._hash_members()
@@ -199,7 +208,11 @@ class CatalogAgreement:
     def _quorum(self) -> int:
         """Return a majority of the members, plus half a vote for each join or removal, but at most all of them.
 
+        A plain majority would lose a change in this history:
+
         1. A and B choose a change without C. 2. D and E join. 3. C, D and E are a majority, but lack the change.
+
+        With two joins, the quorum is four of the five members, which includes A or B.
         """
         members = len(self._list_members())
         return min(members, (members + self._ballot_changes) // 2 + 1)

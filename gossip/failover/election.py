@@ -232,9 +232,12 @@ class Election:
     def _fenced_at_ms(self) -> float:
         """Return when the failed primary is sure to have stopped acknowledging writes.
 
-        A dead process closes its replication link as well as its bus port. Refused datagrams with the link still open
-        mean a firewall, behind which the primary may notice nothing but silence. A link that has come up since
-        means that the primary is back and about to refute its FAIL mark.
+        A primary that is marked FAIL may still be running, and an election would lose the writes that it goes on
+        acknowledging. The replication link shows whether this replica has to wait:
+
+        - The link is closed, as after a crash. The replica does not wait.
+        - The link is still open, so a firewall may hide the primary. The primary needs a node timeout to notice that.
+        - The link has come up since the failure. The primary is back, and gets a node timeout to refute its FAIL mark.
         """
         primary = self._view.my_primary()
         if primary is None or not primary.failed or self._manual is not None or not self._replication.in_sync():
@@ -262,7 +265,9 @@ class Election:
     def _yield_to_siblings(self, primary: ClusterNode) -> bool:
         """Return whether to wait for a sibling with a better copy. If so, ask for its current position.
 
-        The delay by rank is not enough, because a sibling's first attempts can fail.
+        If this replica won, the sibling's later writes would be overwritten. The delay by rank is not enough to prevent
+        that, because the sibling's first attempts can fail. The wait ends after YIELD_MS, because the sibling may be
+        unable to reach the voters. That time starts again while this replica reaches no majority either.
         """
         better = [copy for copy in self._rivals() if copy.is_better_than(self._copies.describe(self._myself, primary))]
         if not better:
@@ -367,6 +372,12 @@ class Election:
         self._become_idle(outcome, self._clock.now_ms + wait_ms * (0.25 + self._rng.random()))
 
     def _count(self, ballot: Ballot, primary: ClusterNode) -> None:
+        """Promote this replica if the ballot is won and its votes are still valid.
+
+        Votes can arrive arbitrarily late. They are void if the primary has meanwhile reached the ballot's epoch or
+        changed its slots. A manual failover that relies on paused writes also needs the primary's own vote, which shows
+        that the pause has not ended.
+        """
         epoch, manual = ballot.epoch, self._manual
         needs_primary = self._needed_pause() != 0 and not self._can_replace(primary)
         if ballot.is_lost() or (needs_primary and primary.id in ballot.refused):

@@ -40,7 +40,10 @@ class Ballot:
         self.started_at_ms = self.repeat_at_ms = clock.now_ms
 
     def count_votes(self) -> int:
-        """Return how many of the current voters have granted the request."""
+        """Return how many of the current voters have granted the request.
+
+        The quorum is computed from the current voters. So the vote of a node that has been removed no longer counts.
+        """
         return len(self._view.voter_ids().keys() & self.granted)
 
     def is_won(self) -> bool:
@@ -48,7 +51,11 @@ class Ballot:
         return len(self.granted) >= self.quorum() and self.count_votes() >= self.quorum()
 
     def is_lost(self) -> bool:
-        """Return whether rejections have made it better to start over."""
+        """Return whether the caller should start over with a later epoch.
+
+        Silence alone never loses a ballot, because the silent voters may only be slow. After a rejection, the ballot is
+        lost if too few voters remain for a quorum, or if the ballot has been open for CONTESTED_MS.
+        """
         if not self.refused or self.is_won():
             return False
         if self._clock.has_waited(self.started_at_ms, CONTESTED_MS):

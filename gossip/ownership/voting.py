@@ -1,10 +1,14 @@
 """The voter's side of elections and epoch reservations.
 
-A node votes once per epoch, saves the vote before sending it, and votes only for a requester whose slots match its
-own slot map. Votes for different shards may be out of epoch order, so that hundreds of elections can run at once.
+An epoch must have at most one winner. So a node votes once per epoch, and saves the vote before sending it. A winner
+with an outdated slot map would take slots that have moved. So a node votes only for a requester whose slots match the
+node's own slot map.
 
-Only the highest voted epoch is saved. A restarted node therefore waits until it is confirmed, and then votes only
-above every epoch that it may have forgotten.
+Votes for different shards may be out of epoch order, so that hundreds of elections can run at once.
+
+A node saves only the highest epoch in which it has voted, and its disk may be stale after a restart. So a restarted
+node does not vote until the other nodes have confirmed it. The node then votes only above every epoch in which it may
+have voted before.
 """
 
 from __future__ import annotations
@@ -78,7 +82,10 @@ class Voter:
         return self._is_voter and not self._restarted
 
     def update(self) -> None:
-        """Check whether this node has become a voter. If so, close the epochs that earlier voters decided."""
+        """Check whether this node has become a voter, and if so close all epochs that it knows of.
+
+        The earlier voters may have decided those epochs. A new voter could otherwise help a second candidate to win.
+        """
         was_voter = self._is_voter
         self._is_voter = not self._myself.is_learner
         if self._is_voter and not was_voter and len(self._view.nodes) > 1:
@@ -174,6 +181,12 @@ class Voter:
         )
 
     def _may_vote(self, sender: ClusterNode, epoch: int, primary: ClusterNode, *, manual: bool) -> bool:
+        """Return whether this node may help `sender` to replace `primary` under `epoch`.
+
+        The winner's copy overwrites the other copies. So in an automatic election, a candidate that is known to lack
+        data gets no vote. Two winners in quick succession would undo each other's writes. So after a vote for one
+        replica, this node rejects that replica's siblings for VOTE_HOLD_MS, unless the replica gives up.
+        """
         if not self.is_epoch_open(epoch) or epoch <= primary.reserved_epoch:
             return False
         if (sync_set := self._registry.set_of(primary)) is not None:

@@ -113,7 +113,11 @@ class Copies:
             self._keeper = (keeper, keeper.boot) if self.is_redundant() else None
 
     def is_released(self) -> bool:
-        """Return whether this node has left the shard of its data, and the process that had its writes still runs."""
+        """Return whether this node has left the shard of its data, and another node still has this copy's writes.
+
+        A released copy may be overwritten without being set aside. The other node can lose the writes in a restart, so
+        the release holds only while the same process keeps answering.
+        """
         return self._keeper is not None and self._keeper[0].boot == self._keeper[1] and _is_answering(self._keeper[0])
 
     def on_synced(self) -> None:
@@ -191,7 +195,10 @@ class Copies:
     # Sync mode: a member of the in-sync set is intact until it restarts.
 
     def _sync_after_failure(self, reports: _Reports, primary: ClusterNode, known: SyncSet) -> Iterator[Copy]:
-        """Require the members of the set, and let only them lead."""
+        """Require the members of the in-sync set, and let only a member lead.
+
+        The primary has acknowledged writes without waiting for the other replicas, so those replicas may lack writes.
+        """
         for node, copy in reports.items():
             can_lead = copy.can_lead and _is_live_replica(node, primary) and known.lists(node.id)
             yield replace(copy, can_lead=can_lead, is_required=known.lists(node.id))
@@ -199,7 +206,11 @@ class Copies:
     def _sync_before_leading(
         self, reports: _Reports, asked_at_ms: float, known: SyncSet, promised: Container[str]
     ) -> Iterator[Copy]:
-        """Require the members of the set, and the other nodes until a deadline."""
+        """Require the members of the in-sync set without a deadline, and the other nodes until a deadline.
+
+        After a crash of the whole shard, any member may be the only node whose disk has kept a write. If this primary
+        knows that it has lost data, the other nodes have no deadline either.
+        """
         # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
         final = self._myself.record.final_position
         has_lost_data = self.position() < final or self._has_lost_its_files()
@@ -222,14 +233,22 @@ class Copies:
     # Async mode: a replica is intact if it has recently followed the primary.
 
     def _async_after_failure(self, reports: _Reports, primary: ClusterNode) -> Iterator[Copy]:
-        """Require the failed primary, so that only an intact replica can lead."""
+        """Require the failed primary, so that only an intact replica can lead.
+
+        1. The whole shard crashes. 2. Replica B returns first, with an old snapshot. 3. If B led now, the primary would
+        return and overwrite its later data with B's.
+        """
         intact = self._find_intact(reports, primary, reported_since_ms=primary.failed_at_ms)
         for node, copy in reports.items():
             can_lead = copy.can_lead and _is_live_replica(node, primary)
             yield replace(copy, can_lead=can_lead, is_intact=node in intact, is_required=node is primary)
 
     def _async_before_leading(self, reports: _Reports, asked_at_ms: float) -> Iterator[Copy]:
-        """Require every node until a deadline, or for good if this one has lost its files."""
+        """Require every node until a deadline, or without a deadline if this primary has lost its files.
+
+        A restarted primary may have loaded an old snapshot, so any replica may have later data. The deadline keeps a
+        dead replica from holding the shard down.
+        """
         intact = self._find_intact(reports, self._myself, reported_since_ms=NEVER)
         for node, copy in reports.items():
             is_in_time = self._is_in_time(node, asked_at_ms)
@@ -240,9 +259,14 @@ class Copies:
             yield replace(copy, is_intact=node in intact, is_required=is_required, is_expected=is_expected)
 
     def _find_intact(self, reports: _Reports, primary: ClusterNode, reported_since_ms: float) -> list[ClusterNode]:
-        """Return the nodes that have as much as a recent follower, and all that `primary` has published.
+        """Return the nodes whose copies are intact in async mode.
 
-        Its config epoch covers the slots that it has imported. As in Redis, a validity factor of 0 waives that.
+        A replica that has recently followed `primary` lacks at most the unreplicated tail. The same holds for a healthy
+        node with at least as much data.
+
+        Planned operations must not lose even the tail. So an intact copy must also have reached the primary's final
+        position, which covers a clean shutdown, and the primary's config epoch, which covers imported slots. If the
+        primary has failed, a validity factor of 0 waives the config epoch.
         """
         positions = {node: copy.position for node, copy in reports.items() if copy.position is not None}
         current = [node for node in positions if node is self._myself or node.copy_at_ms >= reported_since_ms]

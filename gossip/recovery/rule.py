@@ -58,8 +58,12 @@ class Choice:
 def choose(copies: Sequence[Copy]) -> Choice:
     """Return the copies that may lead the shard, or else those to wait for.
 
-    A copy may lead if it is intact, or if every required copy has reported and none has a higher position. The highest
-    position wins. Ties go to a healthy copy, then to the current primary, then by priority and node ID.
+    The winner overwrites all other copies, so the winner must have every write that the durability mode promises to
+    keep. An intact copy is known to have those writes, and may lead. Any other copy may lead only if every required
+    copy has reported, and no required copy has a higher position.
+
+    Among the copies that may lead, the highest position wins. Ties go to a healthy copy, then to the current primary,
+    then by priority and node ID.
     """
     if expected := [copy for copy in copies if copy.is_expected and copy.position is None]:
         return Choice([], expected)

@@ -24,11 +24,14 @@ _FLUSH_WITHOUT_QUORUM = CommandError(
 
 
 class Fence:
-    """Holds back commands and replies as soon as a primary is no longer sure that it still is one, as after a stall.
+    """Holds back commands and replies while a primary cannot be sure of its role, as after a stall.
 
-    They continue once a majority has confirmed the role. Otherwise the connections with pending replies are closed,
-    which tells the clients that the outcome is unknown. The router then rejects commands with keys, and this class
-    other writes.
+    1. Primary A runs a write, and stalls before it replies. 2. B replaces A. 3. A resumes. If A replied now, it would
+    acknowledge a write that B lacks.
+
+    Commands and replies continue once a majority has confirmed the role. Otherwise the fence closes the connections
+    with pending replies, which tells the clients that the outcome is unknown. From then on, the router rejects commands
+    with keys, and the fence rejects the other writes.
     """
 
     def __init__(

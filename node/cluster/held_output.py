@@ -1,7 +1,11 @@
 """The commit barrier under synchronous replication: hold each reply and push until what it reveals is committed.
 
-Commands keep running meanwhile. The output of one event-loop iteration forms a batch, which is released once all
-in-sync replicas have the journal as it was then, and a lease shows that this node was still the leader.
+A client must never see a write that a failover could undo. That also applies to a read of another client's write. So
+commands keep running, but their output waits. The output of one event-loop iteration forms a batch, which is sent once
+two conditions hold:
+
+1. All in-sync replicas have the journal up to the batch's offset. Any successor then has the writes.
+2. A lease covers the time at which the batch was made. No successor can have had later writes at that time.
 """
 
 from __future__ import annotations

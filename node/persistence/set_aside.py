@@ -1,4 +1,8 @@
-"""Copies that were about to be overwritten, although they may have writes that no other copy has."""
+"""Save a node's data before it is overwritten, if the data may have writes that no other copy has.
+
+1. Replica B has the latest writes, and is down. 2. The shard goes on from an older copy. 3. B returns, and gets a full
+sync. Without a set-aside copy, an operator could never get B's writes back.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,11 @@ _LABEL: Final = r"[^-]*-\d+"
 
 
 class SetAsideFiles:
-    """The set-aside copies beside the RDB file. FILES_MAX are kept: the largest, and the latest."""
+    """The set-aside copies beside the RDB file.
+
+    The copies must not fill the disk, so a node keeps at most FILES_MAX. To make room, the node deletes the oldest copy
+    that is not the largest.
+    """
 
     def __init__(self, persistence: Persistence) -> None:
         self._persistence = persistence

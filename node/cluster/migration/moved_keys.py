@@ -1,10 +1,10 @@
 """The source's copies of the keys that MIGRATE takes out of a migrating slot.
 
-Without them: 1. The source saves the deletions. 2. The target crashes before it has saved the keys.
+Without the copies, keys could be lost: 1. The source saves the deletions. 2. The target crashes before it saves.
 
-Before the first key leaves, the source gives the target a token (TRACK), which that keeps only in memory. Once the
-target owns the slot, the source asks it to save (CONFIRM), and then removes the file. A target that has forgotten the
-token may have lost keys too, so the file is left for the operator.
+Before the first key leaves, the source gives the target a token (TRACK). The target keeps the token only in memory.
+Once the target owns the slot, the source asks the target to save (CONFIRM), and then removes the file. A target that
+has forgotten the token may have lost keys too, so the source then leaves the file for the operator.
 """
 
 from __future__ import annotations
