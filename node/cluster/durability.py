@@ -43,12 +43,12 @@ _UNFLAGGED_READS: Final = frozenset({"cluster|getkeysinslot", "fcall", "function
 """The commands that can reveal keys or functions without having the flag `readonly`."""
 _NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError(
-    "The latest writes are not on enough replicas to be read. Run `pyredis-cluster check` to find"
-    " the missing replicas.",
+    "The latest writes are not on enough replicas to be read. Run `pyredis-cluster check` to find "
+    "the missing replicas.",
     "NOREPLICAS",
 )
 _NOT_LEADER: Final = CommandError(
-    "This node is not known to have all committed writes, so replicas cannot sync from it yet. If"
+    "This node is not known to have all committed writes, so it admits no replica yet. If"
     " that lasts, run `pyredis-cluster check`",
     "NOMASTERLINK",
 )

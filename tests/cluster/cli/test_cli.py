@@ -123,9 +123,9 @@ def test_a_node_that_dies_at_start_shows_its_log_and_leaves_nothing(tmp_path: Pa
 
 @pytest.mark.system
 def test_invalid_setting_shows_the_nodes_error(tmp_path: Path) -> None:
-    result = run("create", "--port", free_ports(6), "--dir", tmp_path / "c", "--set", "no-such.directive=1")
+    result = run("create", "--port", free_ports(6), "--dir", tmp_path / "c", "--set", "aclfile=no-such.acl")
     assert result.exit_code == 1
-    assert "no-such.directive" in result.output
+    assert "no-such.acl" in result.output
     assert not (tmp_path / "c").exists()
 
 

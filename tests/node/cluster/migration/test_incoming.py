@@ -111,8 +111,8 @@ def test_import_and_claim_are_rejected_when_not_possible(world: World) -> None:
     assert "STALEEPOCH" in str(wire.finish(source.core.myself.config_epoch))
     other.send("CONFIG SET cluster-require-full-coverage yes", "CLUSTER DELSLOTS 0")
     wait_for(world, lambda: not target.core.health.ok)
-    assert "I can't take over slots now" in str(other.establish(slot=SLOT + 1))
-    assert "I can't take over slots now" in str(wire.finish())
+    assert "The target can't take over slots now" in str(other.establish(slot=SLOT + 1))
+    assert "The target can't take over slots now" in str(wire.finish())
     target.data.state.is_shutting_down = True
     assert "The target is shutting down" in str(wire.finish())
     assert not is_owner(target)
