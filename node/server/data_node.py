@@ -23,7 +23,7 @@ from ..cluster.fence import Fence
 from ..cluster.gateway.gateway import Gateway
 from ..cluster.local_data import LocalData
 from ..cluster.migration.migrations import Migrations
-from ..cluster.nodes_file import NodesFile
+from ..cluster.nodes_file import NodesFile, NodesFileError
 from ..cluster.routing import ClusterRouter
 from ..cluster.secret import BusSecret
 from ..cluster.shard_links import ShardLinks
@@ -302,8 +302,12 @@ class DataNode(Server):
         config, reactor = self.config, self.reactor
         self.bus_secret = secret = BusSecret(config)
         sockets = bind_sockets(config, secret)  # First, so that a port in use leaves no lock file.
-        file = NodesFile(config.cluster_config_file)
-        saved = file.load()
+        try:
+            file = NodesFile(config.cluster_config_file)
+            saved = file.load()
+        except NodesFileError:
+            sockets.close()
+            raise
         if saved is not None and not self.config.cluster_allow_data_loss:
             store.require(saved.catalog_vote.stamp)
         record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
