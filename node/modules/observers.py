@@ -36,6 +36,9 @@ class Observer:
     def on_key_changed(self, key: bytes) -> None:
         """Note that a key, or one of its TTLs, is being created, changed or deleted. Read it later."""
 
+    def on_key_evicted(self, key: bytes) -> None:
+        """Free a key's state now, after `on_key_changed`. The node evicts more keys until memory has been freed."""
+
     def on_metadata_changed(self) -> None:
         """Handle a possible change of the module's metadata."""
 
@@ -189,6 +192,15 @@ class Observers:
                 observer.on_key_changed(key)
             except BaseException as error:
                 self._on_exception(database, kind, error)
+
+    def on_key_evicted(self, database: stored.Database, key: bytes) -> bool:
+        """Let a database's observers free their state of a key. Return whether there are any."""
+        for kind, observer in self._open[database].items():
+            try:
+                observer.on_key_evicted(key)
+            except BaseException as error:
+                self._on_exception(database, kind, error)
+        return bool(self._open[database])
 
     def on_db_emptied(self, database: stored.Database) -> None:
         """Replace a database's observers."""

@@ -215,6 +215,7 @@ class DataNode(Server):
             self.client_eviction,
             self._not_counted_bytes,
             lambda: None if self._migrations is None else self._migrations.reject_incoming(),
+            self.observers.on_key_evicted,
             EvictionHold(context, self._is_memory_settling),
         )
         self.reclaimer = Reclaimer(

@@ -22,6 +22,7 @@ from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
 from ...protocol.errors import OOM, CommandError
 from ...storage.keyspace.accesses import Accesses, AccessMetric
+from ...storage.keyspace.database import Database
 from ...storage.keyspace.sizes import key_bytes
 from ...storage.lazy_free import LazyFree
 from ..admission import Admission
@@ -92,6 +93,8 @@ class Eviction:
     """Returns the memory that does not count towards the limit (Redis: freeMemoryGetNotCountedMemory)."""
     on_exhausted: Callable[[], None]
     """Called when memory is over the limit and no key can be evicted."""
+    free_derived_state: Callable[[Database, bytes], bool]
+    """Removes an evicted key from the indexes of modules, and returns whether there are any."""
     hold: EvictionHold
 
     def __post_init__(self) -> None:
@@ -376,6 +379,8 @@ class Eviction:
             if journal.active:
                 journal.append(database.index, [name, key])
             self.evicted_keys += 1
+            if not is_measured and self.free_derived_state(database, key) and self._may_measure():
+                self._measure()  # The estimate covers only the key.
             if self._excess_bytes <= 0 or self.lazy_free.is_busy or not has_time():
                 return True
         return False

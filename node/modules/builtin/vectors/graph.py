@@ -127,6 +127,10 @@ class Graph:
         return self.size * (self._node_bytes + self._code_bytes)
 
     @property
+    def live_bytes(self) -> int:
+        return self.live_count * (self._node_bytes + self._code_bytes)
+
+    @property
     def max_level(self) -> int:
         return int(self._index.hnsw.max_level)
 

@@ -103,6 +103,11 @@ class VectorIndex:
         """The highest layer of any graph."""
         return max((graph.max_level for graph in self._graphs.values()), default=0)
 
+    def _count_memory(self) -> None:
+        """Leave out spare rows and tombstones. They are freed in bulk, and eviction would continue until then."""
+        rows_bytes = sum([column.array[: self._count].nbytes for column in (*self._columns, self._positions)])
+        self._memory.resize(rows_bytes + sum([graph.live_bytes for graph in self._graphs.values()]))
+
     def _row_of(self, vector_id: int) -> int:
         positions = self._positions.array
         return int(positions[vector_id]) - 1 if vector_id < len(positions) else -1
@@ -132,7 +137,7 @@ class VectorIndex:
         self._scales.array[row] = self.space.scale_of(vector)
         self._ids.array[row] = vector_id
         self._positions.array[vector_id] = self._count = row + 1
-        self._memory.resize(self.size_bytes)
+        self._count_memory()
 
     def load(self, vectors: Array) -> None:
         """Fill an empty index with rows, whose IDs count from 0."""
@@ -144,7 +149,7 @@ class VectorIndex:
         self._scales.array[:count] = [*map(self.space.scale_of, vectors)]
         self._ids.array[:count] = np.arange(count)
         self._positions.array[:count] = np.arange(1, count + 1)
-        self._memory.resize(self.size_bytes)
+        self._count_memory()
 
     def remove(self, vector_id: int) -> bool:
         """Remove a vector, and return whether it existed."""
@@ -161,7 +166,7 @@ class VectorIndex:
         self._positions.array[vector_id] = 0
         for column in self._columns:
             column.trim(self._count)
-        self._memory.resize(self.size_bytes)
+        self._count_memory()
         return True
 
     def _move_row(self, source: int, target: int) -> None:
@@ -324,7 +329,7 @@ class VectorIndex:
             for row in rows:
                 self._unlink(row)
             self._link(rows)
-        self._memory.resize(self.size_bytes)
+        self._count_memory()
         return bool(pending or sparse)
 
     def _points(self, rows: Array) -> Array:

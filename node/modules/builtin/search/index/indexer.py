@@ -69,6 +69,17 @@ class Indexer:
         if key.startswith(self.index.schema.prefixes):
             self._changed.add(key)
 
+    def on_key_evicted(self, key: bytes) -> None:
+        if key in self._changed:
+            self._changed.remove(key)
+            self._backlog = min(self._backlog, len(self._changed))
+            self._debt = min(self._debt, self._backlog)
+            self.index.update(key)
+            self._track_expiry(key)
+            if self.index.deleted:
+                self.index.purge_one()
+                self.index.finish_updates()
+
     def extend(self, schema: Schema) -> None:
         """Begin to build the fields that a schema adds."""
         self._build = _Build(self._build is None or self._build.is_extension)

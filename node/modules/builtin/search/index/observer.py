@@ -34,6 +34,10 @@ class Indexes(Observer):
                 indexer.on_key_changed(key)
             self._start_task()
 
+    def on_key_evicted(self, key: bytes) -> None:
+        for indexer in self._indexers.values():
+            indexer.on_key_evicted(key)
+
     def on_metadata_changed(self) -> None:
         definitions = catalog.select_entries(self._database.metadata, catalog.INDEX)
         for name in self._definitions.keys() - definitions:

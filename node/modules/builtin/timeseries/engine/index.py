@@ -47,6 +47,11 @@ class LabelIndex(Observer):
         if len(self._changed) >= _KEYS_PER_STEP and not self._has_task:
             self._start_task()
 
+    def on_key_evicted(self, key: bytes) -> None:
+        self._changed.discard(key)
+        if key in self._labels:
+            self._relabel(key, {})
+
     def on_tick(self) -> None:
         now_ms = self._database.monotonic_ms
         self._scans = {query_id: (scan, end_ms) for query_id, (scan, end_ms) in self._scans.items() if now_ms < end_ms}
