@@ -437,9 +437,7 @@ def _evict(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """Evict a key from a primary, and return whether it existed."""
     if server.state.is_replica or client.db.get_raw(args[2]) is None:
         return integer(0)
-    client.db.reclaim(args[2], 0, b"evicted")
-    client.propagate_as([b"DEL", args[2]])
-    server.eviction.evicted_keys += 1
+    server.eviction.evict([(client.db, args[2])], has_time=lambda: False)
     return integer(1)
 
 

@@ -11,7 +11,7 @@ that.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from sys import getsizeof
 
@@ -350,7 +350,7 @@ class Eviction:
             if lazy_free.is_busy:
                 lazy_free.step(has_time)
                 self._measure()
-            elif not self._evict(has_time):
+            elif self._candidates is None or self.hold.is_active() or not self.evict(self._candidates, has_time):
                 self.on_exhausted()
                 break
             if not has_time():
@@ -362,15 +362,13 @@ class Eviction:
                 self.blocking.serve_ready()
         return self._excess_bytes <= 0
 
-    def _evict(self, has_time: Callable[[], bool]) -> bool:
+    def evict(self, keys: Iterable[tuple[Database, bytes]], has_time: Callable[[], bool]) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
-        if self._candidates is None or self.hold.is_active():
-            return False
         keyspace, journal, used_bytes = self._keyspace, self.context.journal, self.allocated.latest
         name, counted = (b"UNLINK", 1) if self._config.lazyfree_lazy_eviction else (b"DEL", 0)
         # Allocations by observers, such as invalidation messages, would distort the measurement.
         is_measured = self.allocated.is_current and not keyspace.observers
-        for database, key in self._candidates:
+        for database, key in keys:
             before_bytes = used_bytes() if is_measured else key_bytes(database, key, SAMPLES)
             database.reclaim(key, counted, b"evicted")
             database.release_empty_slot(key)
