@@ -97,11 +97,15 @@ def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:
         yield Loss(Risk.EVICTION, problem, "Raise that limit")
 
 
-def hold_eviction(primaries: Iterable[Member], *, allows_eviction: bool) -> None:
-    """Keep nodes from evicting for a step that lasts as long as their connections, or else let them evict."""
+def hold_eviction(topology: Topology, primaries: Iterable[Member], *, allows_eviction: bool) -> None:
+    """Keep shards from evicting for a step that lasts as long as their connections, or else let them evict."""
+    command = "CLIENT", "HOLD-EVICTION", "OFF" if allows_eviction else "ON"
     for primary in (each for each in primaries if each.is_pyredis):
+        for replica in topology.replicas_of(primary.node_id):
+            with suppress(NodeRefused, NodeUnreachable):
+                replica.connection.call(*command)
         try:
-            primary.connection.call("CLIENT", "HOLD-EVICTION", "OFF" if allows_eviction else "ON")
+            primary.connection.call(*command)
         except NodeRefused as error:
             may_evict = int(primary.info.get("maxmemory", 0)) and primary.info["maxmemory_policy"] != "noeviction"
             # A user without @admin, or a relay, can still load keys if no eviction is at stake.
@@ -129,7 +133,7 @@ def _check(primary: Member) -> None:
             raise OperatorError(
                 f"{primary.address} evicted keys ({count:,} so far). Raise its maxmemory or add shards."
             )
-        if info.get("write_error") == "OOM":
+        if info.get("write_error") == "OOM" or int(info.get("maxmemory_raised", 0)):
             raise OperatorError(f"{primary.address} is out of memory. Raise its maxmemory or add shards.")
         return "indexing" if int(info.get("module_indexing_tasks", 0)) else None
 

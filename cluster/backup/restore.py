@@ -161,7 +161,7 @@ def load_snapshots(
         if settings:
             require_allowed(list_setting_losses(layout.topology, settings), allowed)
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
-        hold_eviction(layout.primaries, allows_eviction=Risk.EVICTION in allowed)
+        hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
     require_no_evictions(layout.primaries)

@@ -194,7 +194,7 @@ class Resharder:
             batch = self._choose_batch(topology, source, target, goal)
             if len(batch.slots) == source.myself.slot_count and not source.myself.importing:
                 self._reject_stray_keys(source, range(SLOT_COUNT))  # It is about to become a replica and lose them.
-            hold_eviction([target], allows_eviction=self._allows_eviction)
+            hold_eviction(topology, [target], allows_eviction=self._allows_eviction)
             self._move(topology, batch)
         except (NodeUnreachable, NodeRefused) as error:
             self._on_batch_failed(str(error))

@@ -246,6 +246,15 @@ groups:
     annotations:
       summary: A local command has overridden the catalog
       remedy: Set the value that you want with `config set` or `acl apply`.
+  - alert: PyredisMemoryLimitRaised
+    expr: redis_findings{kind="memory_limit_raised"} > 0
+    for: 10m
+    labels:
+      kind: memory_limit_raised
+      severity: warning
+    annotations:
+      summary: A cache stays over its maxmemory after an operator's step
+      remedy: Raise maxmemory, add shards, or accept the loss with `config set maxmemory LIMIT --allow-eviction`.
   - alert: PyredisSlowDisk
     expr: redis_findings{kind="slow_disk"} > 0
     for: 10m

@@ -177,6 +177,10 @@ class Kind(Enum):
         "warning", "tools", "Users and settings could not be checked",
         "Log in as a user who may run CATALOG STATUS, ACL LIST and CONFIG GET.",
     )
+    MEMORY_LIMIT_RAISED = (
+        "warning", "node", "A cache stays over its maxmemory after an operator's step",
+        "Raise maxmemory, add shards, or accept the loss with `config set maxmemory LIMIT --allow-eviction`.",
+    )
     SLOW_DISK = (
         "warning", "node", "A node's disk is slow",
         "Give the node a faster or less busy disk. Then run CLUSTER SAVECONFIG on it twice, to measure again.",

@@ -41,6 +41,8 @@ def examine_node(name: str, info: Info, *, has_slots: bool, is_replica: bool) ->
         yield Finding(Kind.LIBRARY_DISABLED, f"{name} failed to load {count} of its function libraries")
     if info.get("cluster_import_in_progress") == "1" and not is_replica:
         yield Finding(Kind.IMPORT_UNFINISHED, "an import is unfinished, so keys neither expire nor are evicted")
+    if raised_bytes := int(info.get("maxmemory_raised", 0)):
+        yield Finding(Kind.MEMORY_LIMIT_RAISED, f"{name} evicts only above {raised_bytes:,} bytes, over its maxmemory")
     if (fsync_ms := int(info.get("cluster_fsync_ms", 0))) >= SLOW_FSYNC_MS:
         yield Finding(Kind.SLOW_DISK, f"{name} has a slow disk: an fsync takes {fsync_ms} ms, which delays failovers")
     yield from _examine_copy(name, info, has_slots=has_slots)

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from pyredis_cluster.admin.evictions import hold_eviction
 from pyredis_cluster.admin.topology import read_topology
-from pyredis_cluster.errors import NodeRefused, OperatorError
+from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.node.execution.memory import eviction
 from pyredis_cluster.node.modules.builtin.search.index.indexer import Indexer
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
@@ -59,7 +59,7 @@ def reshard(world: World) -> None:
 
 def load_keys(world: World) -> None:
     with read_topology([world.nodes[0].address], world.access) as topology:
-        hold_eviction(topology.primaries, allows_eviction=False)
+        hold_eviction(topology, topology.primaries, allows_eviction=False)
         for number in range(KEYS):
             world.nodes[0].call("SET", f"{{b}}restored{number}", bytes(KEY_BYTES // 4))
 
@@ -99,18 +99,20 @@ def test_index_that_grows_after_the_handoff_evicts_nothing(world: World) -> None
 
 
 @pytest.mark.parametrize(
-    "consent", ["CATALOG SET EVICT YES", "CLIENT HOLD-EVICTION OFF", f"CONFIG SET maxmemory {10 * KEY_BYTES}"]
+    "consent", ["CATALOG SET maxmemory {} EVICT YES", "CLIENT HOLD-EVICTION OFF", "CONFIG SET maxmemory {}"]
 )
 @in_cache()
-def test_overfull_node_rejects_writes_until_the_loss_is_accepted(world: World, consent: str) -> None:
+def test_overfull_node_keeps_its_size_until_the_loss_is_accepted(world: World, consent: str) -> None:
     target = fill(world)
     target.call("CATALOG", "SET", "maxmemory", 5 * KEY_BYTES)
     target.call("CATALOG", "SET", "maxmemory", 10 * KEY_BYTES)
     world.scheduler.sleep(1)
-    with pytest.raises(NodeRefused, match="OOM"):
-        target.call("SET", "b", 1)
     assert count_keys(target) == KEYS
-    target.call(*consent.split())
+    for number in range(KEYS):
+        target.call("SET", f"{{b}}new{number}", 1)
+    world.scheduler.sleep(1)
+    assert KEYS - 1 <= count_keys(target) <= KEYS
+    target.call(*consent.format(10 * KEY_BYTES).split())
     wait_for(world, lambda: 0 < count_keys(target) <= 10)
 
 
@@ -132,7 +134,7 @@ def test_full_cache_evicts_for_applications_after_a_failed_step(world: World, st
 def test_hold_outlasts_a_restart_until_the_loss_is_accepted(world: World) -> None:
     node = world.nodes[0]
     node.call("SET", "b", 1)
-    for change, keys in [(("maxmemory", 1), 1), (("EVICT", "YES"), 0)]:
+    for change, keys in [(("maxmemory", 1), 1), (("maxmemory", 1, "EVICT", "YES"), 0)]:
         node.call("CATALOG", "SET", *change)
         world.scheduler.sleep(1)
         node.machine.cut_power()

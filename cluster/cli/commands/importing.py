@@ -197,7 +197,7 @@ def import_command(
             with ExitStack() as stack:
                 _load(operator, scan_snapshots(servers, databases, stack), cluster, replace=False, allowed=allowed)
             with cluster.read() as layout:
-                hold_eviction(layout.primaries, allows_eviction=Risk.EVICTION in allowed)
+                hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
                 IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
         require_no_evictions(primaries)
 

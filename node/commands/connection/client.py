@@ -198,7 +198,7 @@ def client_no_listeners(client: Client, args: list[bytes]) -> bytes:
 def client_hold_eviction(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLIENT HOLD-EVICTION <ON | OFF> -> OK
 
-    Keeps the node from evicting keys until this connection has closed and the data fits into maxmemory.
+    Keeps the node from evicting keys until this connection has closed, and afterwards for the data that it then has.
     OFF lets the node evict at once, unless another connection or an import holds eviction.
     Complexity: O(1)
     """

@@ -14,6 +14,7 @@ from ...cluster.catalog.settings import check_limits
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
 from ...execution.command import command
+from ...execution.memory.eviction_hold import LIMIT_SETTINGS
 from ...protocol.arguments.numbers import parse_integer, parse_integer_between
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, array, bulk, integer
@@ -82,7 +83,8 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
     Four more pairs are options. `UNSET names` unsets settings, whose names are separated by spaces. `IFVERSION n` fails
     if the catalog has another version. `REVOKED KEEP` fails if a revoked login or permission would work again.
-    `EVICT YES` lets the nodes evict keys to meet their maxmemory. DRYRUN only returns what would be written.
+    With maxmemory or its policy, `EVICT YES` lets the nodes evict keys to meet the limit.
+    DRYRUN only returns what would be written.
 
     Complexity: O(N) where N is the size of the catalog
     """
@@ -106,7 +108,7 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         writes = _plan_unset(unset, catalog) | service.users.plan(catalog, client.user.name, file, settings)
         if b"NX" in options and any(key in catalog.entries for key, value in writes.items() if value is not None):
             raise CommandError("The catalog already has one of these entries. Nothing was changed")
-        if may_evict:
+        if may_evict and not LIMIT_SETTINGS.isdisjoint([*settings, *unset]):
             writes[EVICTION,] = b""
         return writes | plan_revocations(catalog, writes, server.users, may_restore=not keeps_revoked)
 

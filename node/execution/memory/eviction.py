@@ -60,10 +60,6 @@ SLACK_SHARE = 2048
 OVERRUN_SHARE = 20
 """Background work may exceed the limit by 1/20, so that a full node or its replica can rebuild the indexes it had."""
 
-FULL_SHARE = 100
-FULL_MIN_BYTES = 256 << 10
-"""A node is merely full if it is within 1/100 of its limit, or within this many bytes."""
-
 GROWTH_PER_INPUT_BYTE = 8
 """An upper bound of the memory that small values take per byte of input."""
 
@@ -107,7 +103,7 @@ class Eviction:
         self.accesses: Accesses | None = None
         self._limit = self._config.maxmemory, rank_policy(self._config.maxmemory_policy)
         self._over_bytes = 0
-        """The distance from the limit at the last measurement. It is negative below the limit."""
+        """The distance from `maxmemory` at the last measurement. It is negative below the limit."""
         self._excess_bytes = 0
         """The amount still to be freed, as of the last measurement."""
         self._excluded_bytes = 0
@@ -156,7 +152,7 @@ class Eviction:
         self._limit = limit_bytes, rank = config.maxmemory, rank_policy(config.maxmemory_policy)
         if limit_bytes and (not old_bytes or limit_bytes < old_bytes or rank > old_rank):
             self.hold.begin()  # CONFIG SET ends the hold at once, to evict as Redis does.
-            self._end_hold_if_data_fits(is_for_write=False)
+            self._review_hold()
 
     def _set_metric(self, metric: AccessMetric | None) -> None:
         self.accesses = (
@@ -174,24 +170,21 @@ class Eviction:
     def cron(self) -> None:
         if self.accesses is not None:
             self.accesses.tracks_reads = not self._state.shares_memory
-        self._end_hold_if_data_fits(is_for_write=False)
+        if self._may_measure():
+            self._review_hold()
         if self._over_bytes > 0 and self._policy.evicts:
             self.hold.save()
 
-    def _end_hold_if_data_fits(self, *, is_for_write: bool) -> None:
-        """End the hold after a step. On a node that is merely full, only an application's write does so.
-
-        Otherwise a tool's own connection could evict keys, or a cache that has filled up would reject writes for good.
-        """
-        if not self.hold.is_waiting_for_capacity():
+    def _review_hold(self, *, is_for_write: bool = False) -> None:
+        if (is_for_write and not self.hold.is_active()) or not self.hold.needs_review():
             return
-        limit_bytes = self._config.maxmemory
-        margin_bytes = max(limit_bytes // FULL_SHARE, FULL_MIN_BYTES)
-        over_max_bytes = margin_bytes if is_for_write or not limit_bytes else -margin_bytes
-        if self._over_bytes <= over_max_bytes or self._may_measure():
+        if self._config.maxmemory and self._policy.evicts:
             self._measure()
-        if self._over_bytes <= over_max_bytes:
+            self.hold.review(self._config.maxmemory, self._over_bytes, is_for_write=is_for_write)
+        else:
             self.hold.end()
+        if is_for_write:
+            self._measure()  # The limit may have changed.
 
     # Measuring
 
@@ -215,6 +208,8 @@ class Eviction:
         over_bytes = self.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
         self._over_bytes = over_bytes = over_bytes - self._excluded_bytes
+        if self.hold.raised_limit_bytes > limit_bytes:
+            over_bytes -= self.hold.raised_limit_bytes - limit_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
         now_ms = self.context.clock.monotonic_ms
         if over_bytes > 0:
@@ -274,7 +269,7 @@ class Eviction:
             allowed_bytes += self.not_counted_bytes()  # This walks the backlog, so it is skipped while there is room.
         if self.allocated.latest() <= allowed_bytes:
             return True
-        self._end_hold_if_data_fits(is_for_write=True)
+        self._review_hold(is_for_write=True)
         if not self._may_evict() or self._has_candidates():
             self._set_admission_check(True)
             return True
@@ -290,7 +285,9 @@ class Eviction:
             return False
         if self._may_measure():
             self.check_limit()
-        return self._excess_bytes > limit_bytes // OVERRUN_SHARE and not (self._applies() and self._has_candidates())
+        if self._over_bytes <= limit_bytes // OVERRUN_SHARE:
+            return False
+        return self.hold.raised_limit_bytes > 0 or not (self._applies() and self._has_candidates())
 
     # Evicting
 
@@ -408,7 +405,7 @@ class Eviction:
             return None
         if self.check_request_size(command, args) is not None:
             return OOM
-        self._end_hold_if_data_fits(is_for_write=True)
+        self._review_hold(is_for_write=True)
         if self._may_measure():
             self._measure()
         if self._excess_bytes <= 0 or (self._may_evict() and self._free_memory(self._step_ns())):

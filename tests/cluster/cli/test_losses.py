@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import shutil
 import socket
+import time
 from pathlib import Path
 
 import pytest
-from pyredis_cluster.admin.connections import AdminConnection
-from pyredis_cluster.admin.topology import parse_info
+import redis
+from pyredis_cluster.admin.connections import Access, AdminConnection
+from pyredis_cluster.admin.evictions import hold_eviction
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.admin.topology import parse_info, read_topology
 from pyredis_cluster.backup import restore
 from pyredis_cluster.local import processes, rolling_restart
 from pyredis_cluster.local.directory import DEFAULT_DIRECTORY
@@ -174,3 +178,51 @@ def test_rolling_restart_stops_no_node_that_would_not_start() -> None:
     config.write_text(original)
     succeed("restart", "--rolling")
     assert "kept" in succeed("call", "get", "key")
+
+
+def fill_cache(*options: object) -> list[redis.Redis]:
+    """Create one shard with 400 keys of 20 KB. Return a client of each node."""
+    create(*options, "--set", "maxmemory-policy=allkeys-lru", "--set", "repl-backlog-size=16kb")
+    succeed("call", "eval", "for i = 1, 400 do redis.call('setrange', KEYS[1]..i, 20000, 1) end", 1, "{a}")
+    return [redis.Redis(port=node.port) for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes]
+
+
+@pytest.mark.parametrize("is_during_step", [False, True])
+def test_cache_accepts_writes_after_a_large_value_has_overfilled_it(is_during_step: bool) -> None:
+    with fill_cache("--nodes", 1)[0] as cache:
+        cache.setrange("{a}large", 3_000_000, "x")
+        cache.config_set("maxmemory", cache.info()["used_memory"] + 150_000)
+        cache.execute_command("CLIENT", "HOLD-EVICTION", "ON")
+        if not is_during_step:
+            cache.connection_pool.disconnect()
+            time.sleep(1.5)
+        cache.bitop("NOT", "{a}copy", "{a}large")
+        cache.connection_pool.disconnect()
+        time.sleep(0.2)
+        assert cache.set("{a}new", 1)
+        assert ("evicts only above" in run("check").output) is is_during_step
+
+
+def test_promoted_replica_keeps_the_keys_of_a_step() -> None:
+    primary, replica = fill_cache("--nodes", 2, "--replicas", 1)
+    nodes = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
+    with primary, replica:
+        primary.setrange("{a}large", 3_000_000, "x")
+        succeed("config", "set", "maxmemory", primary.info()["used_memory"] + 1_000_000)
+        with read_topology([Address("127.0.0.1", nodes[0].port)], Access()) as topology:
+            hold_eviction(topology, topology.primaries, allows_eviction=False)
+            primary.bitop("NOT", "{a}copy", "{a}large")
+            primary.wait(1, 10_000)
+        succeed("failover", nodes[1].port)
+        assert replica.dbsize() == 402
+        assert replica.set("{a}new", 1)
+        assert replica.dbsize() > 395
+
+
+def test_flag_on_an_unrelated_setting_evicts_nothing() -> None:
+    with fill_cache("--nodes", 1)[0] as cache:
+        cache.execute_command("CATALOG", "SET", "maxmemory", "5mb")
+        succeed("config", "set", "timeout", 1000, "--allow-eviction")
+        assert cache.dbsize() == 400
+        succeed("config", "set", "maxmemory", "5mb", "--allow-eviction")
+        assert cache.dbsize() < 400

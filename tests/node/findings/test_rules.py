@@ -26,6 +26,7 @@ NEVER_BACKED_UP = "cluster_has_persistence:1 uptime_in_seconds:9"
         ("tls_server_cert_expires_in_seconds:0 tls_server_cert_serial:none", ""),
         ("cluster_set_aside_files:a", "set_aside_copy"),
         ("set_aside_files:a", "set_aside_copy"),
+        ("maxmemory_raised:5", "memory_limit_raised"),
         ("cluster_fsync_ms:20", ""),
         ("cluster_fsync_ms:150", "slow_disk"),
         ("cluster_durability:sync aof_enabled:0 cluster_sync_state:witness", ""),

@@ -37,7 +37,10 @@ class Column:
     def trim(self, length: int) -> None:
         """Release rows beyond `length`, if there are many."""
         kept = length + length // 16
-        if len(self.array) > length + length // 4 or (len(self.array) - kept) * self.array.strides[0] > _SHRINK_STEP_BYTES:
+        if (
+            len(self.array) > length + length // 4
+            or (len(self.array) - kept) * self.array.strides[0] > _SHRINK_STEP_BYTES
+        ):
             self._resize(kept)
 
     def _resize(self, length: int) -> None:

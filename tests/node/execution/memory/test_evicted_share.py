@@ -47,7 +47,10 @@ CASES: dict[str, tuple[str, Write]] = {
 }
 
 
-@pytest.mark.parametrize("case", CASES)
+# Without the C extension, malloc's statistics include a graph's tombstones.
+@pytest.mark.parametrize(
+    "case", [*sorted(CASES.keys() - {"hnsw"}), pytest.param("hnsw", marks=pytest.mark.c_extension)]
+)
 def test_evicted_share_is_near_the_excess(processes: Processes, case: str) -> None:
     def is_settled() -> bool:
         info = cache.info()
