@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -12,6 +13,7 @@ from typing import NamedTuple
 from pyredis_cluster.gossip.model.sync_set import SyncSet
 from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.replication.primary_link import PrimaryLink
 
 from ..world import Node
 from .contents import Content, Reader
@@ -19,6 +21,9 @@ from .history import ROOT, Candidates, History, Version
 
 Term = tuple[int, ...]
 """Orders the leaders of a shard."""
+
+_DATA_ERRORS = re.compile(rb"WRONGTYPE|BUSYGROUP|NOGROUP|no such key|key does not exist|equal or smaller")
+"""These errors describe a key, as a read does. They include all that the workloads take for results."""
 
 
 @dataclass
@@ -49,8 +54,8 @@ class Call(NamedTuple):
 
     @property
     def has_answer(self) -> bool:
-        """Whether it has neither failed nor blocked."""
-        return self.reply[:1] not in (b"", b"-")
+        """Whether it has neither blocked, nor failed for a reason other than the content of its keys."""
+        return self.reply[:1] not in (b"", b"-") or _DATA_ERRORS.search(self.reply) is not None
 
     @property
     def is_direct(self) -> bool:
@@ -132,6 +137,7 @@ class Copy:
         is_aof_failing: Whether the AOF had an error when the node closed it, which clears the node's own record.
         ceded_slots: Those that the target of a handoff has taken from it.
         proposal: The last in-sync set that it has sent to the voters.
+        chosen_link: The link that an operator has asked for with REPLICAOF, until that link is in sync.
     """
 
     def __init__(self, node: Node, promise: Promise, shard: Shard, now_s: float) -> None:
@@ -154,6 +160,7 @@ class Copy:
         self.deposed_s = inf
         self.ceded_slots: set[int] = set()
         self.proposal: SyncSet | None = None
+        self.chosen_link: PrimaryLink | None = None
         self.reports: dict[Node, Report] = {}
         self.last_writes: dict[Client, Version] = {}
         self._replies: dict[Client, deque[Reply]] = {}

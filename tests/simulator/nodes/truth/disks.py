@@ -113,6 +113,8 @@ class Disks:
 
     def on_handoff(self, slot: int, source: Copy, target: Copy, *, is_atomic: bool) -> None:
         """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
+        if source.data.cluster.core.slot_map.unreleased >> slot & 1:
+            return  # No key has moved: the slot's owner has overridden a claim that never took effect.
         head = target.lowest
         for saved, is_synced in (source.promise.after_crash, False), (source.promise.after_power_cut, True):
             later = source.lowest.since(source.lowest.meet(saved))

@@ -43,8 +43,8 @@ REPORT_WAIT_MS = 60
 """How long a replica must wait for the current positions of the other replicas."""
 DEADLINE_MAX_S = 5
 """A restarted primary waits for a silent replica for one node timeout, up to this."""
-FORCE_S = 5
-"""How long a forced failover may take."""
+FORCE_MS = 5000
+"""How long a forced failover may take on fast machines."""
 
 
 class Claim(NamedTuple):
@@ -94,7 +94,7 @@ class Rules:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self._forced_s: dict[Node, float] = {}
+        self._forced: set[Node] = set()
 
     @property
     def _now_s(self) -> float:
@@ -102,7 +102,7 @@ class Rules:
 
     def on_forced(self, node: Node) -> None:
         """Allow the loss of "whatever that replica lacks"."""
-        self._forced_s[node] = self._now_s
+        self._forced.add(node)
 
     def may_drop_tail(self, winner: Copy) -> bool:
         """Return whether the writes that a new leader lacks need not be set aside."""
@@ -148,8 +148,17 @@ class ClusterRules(Rules):
     def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         if winner.data.state.is_synchronous and self._world.settings.is_sync:
             yield from self._list_sync_claims(shard, winner)
-        elif self._now_s > self._forced_s.get(winner.node, -inf) + FORCE_S:
+        elif not self._is_forced(winner):
             yield from self._list_async_claims(shard, winner, version)
+        self._forced.discard(winner.node)
+
+    def _is_forced(self, winner: Copy) -> bool:
+        """Return whether an operator has promoted a copy in time. "A timeout for another member is stretched"."""
+        core = winner.data.cluster.core
+        failover = core.stats.last_failover
+        if winner.node not in self._forced or failover is None or failover.kind not in ("forced", "takeover"):
+            return False
+        return failover.stages["elected"] - min(failover.stages.values()) <= core.clock.stretch_ms(FORCE_MS)
 
     @staticmethod
     def _list_sync_claims(shard: Shard, winner: Copy) -> Iterator[Claim]:
@@ -301,6 +310,8 @@ class SentinelRules(Rules):
         self._restarts.clear()
 
     def check_full_sync(self, copy: Copy, before: Candidates) -> None:
+        if copy.chosen_link is copy.data.replication.link:
+            return  # "An operator chooses with `REPLICAOF`".
         source = copy
         for _ in self._copies:
             if link := source.data.replication.link:

@@ -181,6 +181,8 @@ class Truth:
         calls, before = [each for each in (call, *nested) if not each.is_replayed], copy.content
         writers = [each.command for each in calls if each.command.may_write]
         write = max(writers, key=lambda command: command.is_write, default=None)
+        if call.command.name == "replicaof" and call.has_answer and not call.client.name.startswith(b"sentinel-"):
+            copy.chosen_link = copy.data.replication.link
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
@@ -235,7 +237,8 @@ class Truth:
             self._join(copy, shard)
         if not copy.is_primary:
             copy.has_been_replica, copy.has_handed_over = True, False
-            copy.has_followed |= data.replication.link_up
+            if data.replication.link_up:
+                copy.has_followed, copy.chosen_link = True, None
         if (term := self.rules.find_term(copy) if copy.is_primary else None) != copy.term:
             copy.term = term
             if term is not None and (term >= shard.term or not shard.has_leader):

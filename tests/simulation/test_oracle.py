@@ -1,0 +1,73 @@
+"""Histories at the edge of what the documentation allows. The oracle must put each one on the correct side."""
+
+from __future__ import annotations
+
+import pytest
+from pyredis_cluster.errors import NodeRefused
+
+from tests.node.sentinel.group import kill
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.stage import Stage
+from tests.simulator.nodes.truth import Truth
+from tests.simulator.nodes.world import World
+from tests.support.simulated import simulated
+
+pytestmark = pytest.mark.exhaustive
+
+
+@simulated(topology="cluster", shards=3, replicas=0, persistence="rdb")
+def test_source_that_takes_a_slot_back_need_not_have_saved_it(world: World) -> None:
+    stage = Stage(world)
+    source, target, _ = stage.nodes
+    stage.set_requests("reads", source)
+    stage.migrate_until_handoff(source, target, lambda: stage.cut([target], stage.nodes))
+    stage.wait_for(lambda: target.core.myself.owned >> stage.slot & 1)
+    stage.wait_for(lambda: source.core.myself.config_epoch > target.core.myself.config_epoch)
+    stage.sleep(0.1)
+    source.machine.cut_power()
+    stage.finish()
+
+
+@simulated(topology="cluster", shards=2, slow_s=1.0)
+def test_forced_failover_may_take_longer_on_slow_machines(world: World) -> None:
+    stage = Stage(world)
+    replica = stage.nodes[2]
+    stage.hold_stream(replica)
+    stage.force_failover(replica)
+    assert world.timeline.wait_for_line("Starting a failover election", 10)
+    replica.process.freeze()
+    stage.sleep(5)
+    replica.process.thaw()
+    stage.wait_for(lambda: replica.core.myself.is_primary)
+    stage.finish()
+
+
+@simulated(topology="sentinel", replicas=2)
+def test_operator_chooses_a_lagging_copy_for_one_sync(world: World) -> None:
+    truth, (primary, lagging, replica) = Truth(world), world.data_nodes
+    for sentinel in world.sentinels:
+        sentinel.process.freeze()
+    with world.stall_streams([lagging], [primary]):
+        primary.call("SET", "later", 1)
+        wait_for(world, lambda: replica.call("GET", "later"))
+        replica.call("REPLICAOF", lagging.address.host, lagging.address.port)
+        wait_for(world, lambda: replica.data.replication.link_up)
+        assert replica.call("GET", "later") is None
+    assert truth._latest[replica].chosen_link is None
+
+
+@simulated(topology="sentinel")
+def test_error_about_a_missing_key_is_a_read(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    primary.call("TS.ADD", "series", 1, 1)
+    settle(world)
+    kill(primary)
+    wait_for(world, lambda: truth.is_leader(replica))
+    primary.start()
+    wait_for(world, lambda: primary.is_ready)
+    with pytest.raises(NodeRefused, match="wrong number"):
+        primary.call("TS.RANGE")
+    assert not truth.replies.losses
+    with pytest.raises(NodeRefused, match="does not exist"):
+        primary.call("TS.RANGE", "series", "-", "+")
+    assert [window.node for window in truth.replies.losses] == [primary.address.port]
