@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import pytest
 from pyredis_cluster.errors import NodeRefused
 
 from tests.node.sentinel.group import kill
+from tests.simulator.nodes import checks
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.stage import Stage
 from tests.simulator.nodes.truth import Truth
@@ -71,3 +74,16 @@ def test_error_about_a_missing_key_is_a_read(world: World) -> None:
     with pytest.raises(NodeRefused, match="does not exist"):
         primary.call("TS.RANGE", "series", "-", "+")
     assert [window.node for window in truth.replies.losses] == [primary.address.port]
+
+
+@simulated(topology="cluster", shards=3, replicas=0, slow_s=0.4)
+def test_queued_changes_of_indexes_may_outlast_a_recovery(world: World) -> None:
+    node, started_s = world.nodes[0], world.scheduler.now_s
+    with closing(world.access.connect(node.address)) as connection:
+        for number in range(20):
+            connection.send("FT.CREATE", f"index{number}", "SCHEMA", "n", "NUMERIC")
+        world.scheduler.sleep(1)
+        checks._wait_for_index_changes(world)
+    assert world.scheduler.now_s - started_s > world.recovery_timeout_s
+    settle(world)
+    assert len(node.call("FT._LIST")) == 20

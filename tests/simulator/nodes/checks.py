@@ -5,20 +5,21 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from pyredis_cluster.admin.sentinel import read_group
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
-from pyredis_cluster.node.execution.client import Client
+from pyredis_cluster.node.execution.client import BlockedState, Client
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 from pyredis_cluster.node.storage.types.list.value import List
 from pyredis_cluster.node.storage.types.packed import kind_of
 from pyredis_cluster.node.storage.types.sorted_set.value import SortedSet
 from pyredis_cluster.resharding.fix import fix_slots
 
-from .load import SEARCH
+from .load import SEARCH, Load
 from .machine.descriptors import PipeReader, PipeWriter
 from .machine.disk import Directory, File, OpenFile
 from .machine.network import StreamSocket
@@ -36,7 +37,12 @@ PIPE_ENDS_MAX = 4
 
 def find_unrecovered(world: World) -> str | None:
     """Require that all nodes serve and agree, with their replicas and files up to date and no slot on the move."""
-    if problem := world.find_stopped() or world.find_disagreement():
+    return world.find_stopped() or world.find_disagreement() or find_outage(world) or _find_catalog_lag(world)
+
+
+def find_outage(world: World) -> str | None:
+    """Require the part of a recovery that also holds while clients change the catalog."""
+    if problem := world.find_stopped():
         return problem
     shards = world.list_shards()
     for members in shards:
@@ -44,6 +50,56 @@ def find_unrecovered(world: World) -> str | None:
             if problem := next(_list_problems(world, node, members), None):
                 return f"{node} {problem}"
     return None if sum(map(len, shards)) == len(world.data_nodes) else f"only {shards} are in sync"
+
+
+def _find_catalog_lag(world: World) -> str | None:
+    for node in world.data_nodes if world.settings.is_cluster else ():
+        data, core = node.data, node.core
+        problems = {
+            "has another catalog": core.view.find_later_catalogs(core.myself.record.catalog),
+            "has not caught up with the members": not core.catalog.has_caught_up,
+            "has an unfinished change of the catalog": core.myself.record.catalog.proposal_epoch,
+            "has not applied the catalog": data.catalog is None
+            or any(data.catalog.list_problems())
+            or data.catalog._admin_queue.pending
+            or data.catalog._metadata_queue.pending
+            or not all(map(data.catalog.is_current, data.keyspace.databases)),
+        }
+        for text in filter(problems.get, problems):
+            return f"{node} {text}"
+    return None
+
+
+def _list_index_changes(world: World) -> list[BlockedState]:
+    waits = (client.blocked for node in world.data_nodes if node.is_ready for client in node.data.blocking.clients)
+    return [each for each in waits if each and each.command.name.startswith("ft.") and each.command.is_write]
+
+
+def _wait_for_index_changes(world: World) -> None:
+    """Let the nodes finish the changes that clients have already sent, even if those clients have left.
+
+    No deadline fits a queue of any length. But the nodes must serve in time, and must keep finishing changes.
+    """
+
+    def find_stall() -> str | None:
+        is_stalled = {*map(id, changes)} <= {*map(id, _list_index_changes(world))}
+        return "no change of an index ends" if is_stalled else None
+
+    if _list_index_changes(world):
+        world.wait_until("unavailable", lambda: find_outage(world))
+    while changes := _list_index_changes(world):
+        world.wait_until("stalled", find_stall)
+
+
+@contextmanager
+def allowing_agreement(world: World, load: Load) -> Iterator[None]:
+    """Keep a slow cluster's catalog still. Its changes overlap, so its nodes would never all have the same state."""
+    if not world.settings.is_slow_cluster:
+        yield
+        return
+    with load.swarm.pausing_index_changes():
+        _wait_for_index_changes(world)
+        yield
 
 
 def has_open_slots(world: World) -> bool:
@@ -88,14 +144,6 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
         in_sync = len(sync_set.in_sync_ids()) if sync_set else 0
         problems |= {
             f"is down: {core.health.reason}": not core.health.ok or not core.health.confirmed,
-            "has another catalog": core.view.find_later_catalogs(core.myself.record.catalog),
-            "has not caught up with the members": not core.catalog.has_caught_up,
-            "has an unfinished change of the catalog": core.myself.record.catalog.proposal_epoch,
-            "has not applied the catalog": data.catalog is None
-            or any(data.catalog.list_problems())
-            or data.catalog._admin_queue.pending
-            or data.catalog._metadata_queue.pending
-            or not all(map(data.catalog.is_current, data.keyspace.databases)),
             "sees failed nodes": core.failed,
             "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
             "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),

@@ -155,9 +155,8 @@ class Run:
         with self._load.running():
             self._inject_all(steps)
             world.timeline.note("", "[the faults have stopped]")
-            if world.settings.is_slow_cluster:
-                self._load.swarm.stop_changing_indexes()
-            self._wait_until("unavailable", self._recover)
+            with checks.allowing_agreement(world, self._load):
+                self._wait_until("unavailable", self._recover)
         self._wait_until("unavailable", self._repair, 0.2)
         self._settle()
         for node in world.nodes:

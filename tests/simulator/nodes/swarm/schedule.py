@@ -94,9 +94,13 @@ class Swarm:
                 scheduler.wait_for_change(lane, rng.uniform(0, IDLE_PAUSE_MAX_S) * self._world.settings.slowdown)
             scheduler.sleep(rng.uniform(0, rng.choice(BUSY_PAUSES_MAX_S)))
 
-    def stop_changing_indexes(self) -> None:
-        """Slow machines finish one change after the next has begun, so they would never all have the same state."""
-        self._mix.rare_templates[:] = [each for each in self._mix.rare_templates if "create-index" not in each]
+    @contextmanager
+    def pausing_index_changes(self) -> Iterator[None]:
+        """Send no new changes of indexes during the block."""
+        templates = [*self._mix.rare_templates]
+        self._mix.rare_templates[:] = [each for each in templates if "create-index" not in each]
+        yield
+        self._mix.rare_templates[:] = templates
 
     def burst(self) -> None:
         """Write to some of the slots, because a fault is about to begin."""

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import NodeRefused, OperatorError
 
-from ...checks import find_unrecovered
+from ...checks import allowing_agreement, find_unrecovered
 from ...settings import Settings
 from ...world import Node
 from ..injection import Injection, fault
@@ -57,7 +57,8 @@ def drills(run: Injection) -> None:
 
 
 def wait_for_recovery(run: Injection) -> None:
-    run.world.wait_until("unavailable", lambda: find_unrecovered(run.world) or _find_late_follower(run))
+    with allowing_agreement(run.world, run.load):
+        run.world.wait_until("unavailable", lambda: find_unrecovered(run.world) or _find_late_follower(run))
 
 
 def _find_late_follower(run: Injection) -> str | None:
