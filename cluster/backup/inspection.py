@@ -8,7 +8,7 @@ import shutil
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from pyredis_cluster.gossip.model import nodes_conf
@@ -21,6 +21,7 @@ from pyredis_cluster.node.host.files import sync_path, write_atomically
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.directory import PART_SUFFIX
 from pyredis_cluster.node.persistence.aof.manifest import BASE, FileEntry
+from pyredis_cluster.node.persistence.latest import DataFiles
 from pyredis_cluster.node.persistence.lock import FileInUseError, FileLock
 from pyredis_cluster.node.persistence.rdb.load import FileLoad
 from pyredis_cluster.node.server.data_node import DataNode
@@ -47,6 +48,7 @@ class Repair:
     sizes: Mapping[Path, int] = field(default_factory=dict)
     contents: Mapping[Path, bytes] = field(default_factory=dict)
     removed: Sequence[Path] = ()
+    is_lossless: bool = False
 
 
 @dataclass(frozen=True)
@@ -66,8 +68,12 @@ def inspect_path(path: Path, modules: Sequence[str] = ()) -> Iterator[Finding]:
         return
     if not (files := _list_files(path) if path.is_dir() else [path]):
         raise OperatorError(f"{path} has no RDB file, AOF or nodes.conf. Name the directory of one node or backup.")
-    for each in files:
-        yield _inspect_file(each, modules)
+    snapshots: list[Path] = []
+    for each in files:  # The manifests come last.
+        finding = _inspect_file(each, modules, snapshots)
+        if not finding.damage and _identify(each) == ".rdb" and Path(f"{each}.lock").exists():  # A node uses it.
+            snapshots.append(each)
+        yield finding
 
 
 def _list_files(directory: Path) -> list[Path]:
@@ -111,7 +117,7 @@ def _inspect_backup(directory: Path, modules: Sequence[str]) -> Iterator[Finding
             yield Finding(path, "users and settings") if shard is manifest.catalog else _inspect_file(path, modules)
 
 
-def _inspect_file(path: Path, modules: Sequence[str]) -> Finding:
+def _inspect_file(path: Path, modules: Sequence[str], snapshots: Sequence[Path] = ()) -> Finding:
     kind = _identify(path) or path.suffix
     try:
         if kind == ".conf":
@@ -119,7 +125,7 @@ def _inspect_file(path: Path, modules: Sequence[str]) -> Finding:
         if kind == store.SUFFIX:
             return _inspect_catalog(path)
         with open_node(modules) as node:
-            return (_inspect_aof if kind in (".manifest", ".aof") else _inspect_rdb)(node, path)
+            return _inspect_aof(node, path, snapshots) if kind in (".manifest", ".aof") else _inspect_rdb(node, path)
     except (ConfigFileError, LoadError, NewerConfig, OSError) as error:
         raise OperatorError(f"cannot inspect {path}: {error}") from error
 
@@ -153,7 +159,7 @@ def _inspect_rdb(node: DataNode, path: Path) -> Finding:
     return Finding(path, _summarize(node, load.aux))
 
 
-def _inspect_aof(node: DataNode, path: Path) -> Finding:
+def _inspect_aof(node: DataNode, path: Path, snapshots: Sequence[Path]) -> Finding:
     files = ReadOnlyAof(node, path)
     load = files.create_load()
     try:
@@ -161,7 +167,10 @@ def _inspect_aof(node: DataNode, path: Path) -> Finding:
             pass
     except DamageError as error:
         summary = f"{_summarize(node, load.aux)} before the damage" if load.bytes_loaded else "unusable"
-        return Finding(path, summary, str(error), _plan_repair(files, Path(error.path), error.offset))
+        repair = _plan_repair(files, Path(error.path), error.offset)
+        if repair and repair.sizes and all(map(Path.exists, repair.sizes)):
+            repair = _account_for_snapshots(repair, files, snapshots)
+        return Finding(path, summary, str(error), repair)
     if not files.torn_bytes:
         return Finding(path, _summarize(node, load.aux))
     last = [*filter(files.size, files.manifest.files)][-1]
@@ -194,6 +203,24 @@ def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | Non
         sizes,
         removed=[Path(files.manifest_path.with_suffix(suffix)) for suffix in inventory.SUFFIXES],
     )
+
+
+def _account_for_snapshots(repair: Repair, files: ReadOnlyAof, snapshots: Sequence[Path]) -> Repair:
+    """Correct the loss of a repair if one of the intact `snapshots` has writes that the repair cuts off."""
+    sizes = {Path(files.path(entry)): files.size(entry) for entry in reversed(files.manifest.files)}
+    # Every file is listed, so that it is backdated. In a copied directory, all seem newer than the snapshot.
+    kept = {**sizes, **repair.sizes}
+    for snapshot in snapshots:
+        both = DataFiles(files, snapshot)
+        files.id = both.read_id()
+        if (saved_bytes := both.count_saved_bytes()) <= sum(kept.values()):
+            continue
+        if lost_bytes := sum(sizes.values()) - saved_bytes:
+            loss = f"only the writes after {snapshot.name} was saved ({counted(lost_bytes, 'byte')})"
+            return replace(repair, loss=loss, sizes=kept)
+        loss = f"nothing, because {snapshot.name} has every write of this AOF"
+        return replace(repair, loss=loss, sizes=kept, is_lossless=True)
+    return repair
 
 
 def _guess_manifest(files: ReadOnlyAof) -> bytes:

@@ -24,7 +24,7 @@ def inspect(path: Path, repair: bool, yes: bool, modules: Sequence[str]) -> None
     from ...backup.inspection import apply_repair, inspect_path  # It imports the whole node.
 
     logging.getLogger("pyredis").addHandler(logging.NullHandler())
-    is_damaged = False
+    damaged = []
     for finding in inspect_path(path, modules):
         click.echo(f"{finding.path}: {finding.summary}")
         if finding.damage:
@@ -34,7 +34,10 @@ def inspect(path: Path, repair: bool, yes: bool, modules: Sequence[str]) -> None
         if finding.repair and repair:
             confirm("Repair it?", yes)
             click.echo(f"  Repaired. The original files are in {apply_repair(finding.path, finding.repair)}.")
-        else:
-            is_damaged |= bool(finding.damage)
-    if is_damaged:
-        raise OperatorError(f"{path} is damaged. If another node or a backup has the data, prefer that to a repair.")
+        elif finding.damage:
+            damaged.append(finding)
+    if not damaged:
+        return
+    if all(each.repair and each.repair.is_lossless for each in damaged):
+        raise OperatorError(f"{path} is damaged, but no write is lost. Repeat the command with --repair.")
+    raise OperatorError(f"{path} is damaged. Use another node or a backup if it has more than a repair would keep.")

@@ -64,18 +64,27 @@ def test_manifest_is_rebuilt_from_the_file_names(start: Start) -> None:
     assert start().ask("GET", "a") == b"1"
 
 
-@pytest.mark.parametrize("saved_after", [0, 4])
-def test_node_loads_the_later_of_a_repaired_aof_and_a_snapshot(start: Start, saved_after: int) -> None:
+@pytest.mark.parametrize(("saved_after", "loss"), [(0, "every write"), (4, "only the writes after"), (5, "nothing")])
+def test_node_loads_the_later_of_a_repaired_aof_and_a_snapshot(start: Start, saved_after: int, loss: str) -> None:
     node = start()
     node.server.clock.update()
     for index in range(6):
         write(node, "SET", "a", f"value{index}")
         if index == saved_after:
-            os.utime(next(DIRECTORY.glob("*.base.rdb")), (1, 1))
             node.ask("SAVE")
     INCREMENT.write_bytes(INCREMENT.read_bytes().replace(b"value3", b"valuE3"))
-    succeed("inspect", ".", "--repair")
+    next(DIRECTORY.glob("*.base.rdb")).touch()  # as in a copy of the directory
+    assert ("backup" in fail("inspect", ".")) == (loss != "nothing")
+    assert f"would lose {loss}" in succeed("inspect", ".", "--repair")
     assert start().ask("GET", "a") == b"value%d" % max(2, saved_after)
+
+
+def test_damaged_snapshot_does_not_make_a_repair_lossless(start: Start) -> None:
+    write(node := start(), "SET", "a", "value")
+    node.ask("SAVE")
+    for path in (INCREMENT, Path("dump.rdb")):
+        path.write_bytes(path.read_bytes().replace(b"value", b"valuE"))
+    assert "would lose every write" in fail("inspect", ".")
 
 
 def test_first_damage_is_located(start: Start) -> None:
