@@ -115,8 +115,8 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
 
 
 def _suggest_start(topology: Topology, node_ids: Sequence[str], why: str) -> str:
-    names = [*map(topology.name_of, node_ids)]
+    """Name no node to remove, because any unreachable node may have the last copy of its shard."""
     return (
-        f"Start {', '.join(names)}, {why}. "
-        f"Remove a node that is gone for good, as in `del-node --allow-data-loss {names[0]}`."
+        f"Start {', '.join(map(topology.name_of, node_ids))}, {why}. "
+        "Only if a node's files are gone for good, remove that node with `del-node --allow-data-loss NODE`."
     )

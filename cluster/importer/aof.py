@@ -205,6 +205,8 @@ def _read_saved_nodes(directory: Path) -> tuple[list[NodeView], list[str]]:
 
 
 def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:
+    if until_s == 0:
+        raise OperatorError("--until 0 only shows the times. Nothing was written. Repeat with a time in these ranges.")
     for shard in shards:
         if shard.cutoff.first_s is None or until_s < shard.cutoff.first_s:
             raise OperatorError(

@@ -110,7 +110,7 @@ groups:
       severity: critical
     annotations:
       summary: A replica does not follow its primary
-      remedy: Wait for a full sync to finish. Otherwise see the replica's log.
+      remedy: If the primary is down, solve that first. Otherwise wait for a full sync, or see the replica's log.
   - alert: PyredisCertificateExpired
     expr: redis_findings{kind="certificate_expired"} > 0
     for: 1m

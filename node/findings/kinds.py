@@ -87,7 +87,7 @@ class Kind(Enum):
     )
     REPLICA_LINK_DOWN = (
         "problem", "node", "A replica does not follow its primary",
-        "Wait for a full sync to finish. Otherwise see the replica's log.",
+        "If the primary is down, solve that first. Otherwise wait for a full sync, or see the replica's log.",
     )
     REPLICA_DIFFERS = (
         "problem", "tools", "A replica's data does not match its primary's",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 
 import click
@@ -17,7 +18,9 @@ from ...shell.replies import format_reply, is_text_command
 from ...shell.session import Session
 from ..options import Operator, with_named_target, with_target
 
-_SAME_ON_ANY_NODE = (b"PING", b"ECHO", b"PUBLISH")
+_SAME_ON_ANY_NODE = re.compile(
+    rb"(PING|ECHO|PUBLISH|CATALOG (?!STATUS)\w+|FT\.\w+|TS\.(MGET|MRANGE|MREVRANGE|QUERYINDEX))\b", re.I
+)
 _PASS_THROUGH_ARGUMENTS = {"ignore_unknown_options": True, "allow_interspersed_args": False}
 _database_option = click.option(
     "-n", "--db", "database", type=click.IntRange(0), help="Database number.  [default: that of the URL, or 0]"
@@ -61,7 +64,7 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
 def _is_node_local(session: Session, args: list[bytes]) -> bool:
     """Return whether a command would run on an arbitrary node. A gateway or a standalone server is not one."""
     session.connect()
-    if session.is_standalone or is_cluster_wide(args) or args[0].upper() in _SAME_ON_ANY_NODE:
+    if session.is_standalone or is_cluster_wide(args) or _SAME_ON_ANY_NODE.match(b" ".join(args[:2])):
         return False
     return not _has_keys(session, args)
 

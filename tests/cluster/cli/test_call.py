@@ -61,6 +61,8 @@ def test_only_a_node_local_command_names_its_node(cluster: LocalCluster) -> None
         assert "Ran on" not in result.stdout
     for line in ("get a", "memory usage a", "eval return(1) 1 a", "json.get a", "xread streams a 0", "publish a b"):
         assert call(node.url, *line.split()).stderr == ""
+    for line in ("catalog set maxmemory 0", "catalog unset maxmemory", "ft._list", "ts.queryindex a=b"):
+        assert "Ran on" not in call(node.url, *line.split()).stderr
     assert call(cluster.gateway_url, "config", "set", "maxmemory", 0).output == "OK\n"
 
 

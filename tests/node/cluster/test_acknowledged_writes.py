@@ -280,6 +280,7 @@ def test_stopped_replica_is_not_removed_while_its_restarted_primary_waits_for_it
         f"{shard.primary.host}:{shard.primary.port}",
     )
     assert "may have the best copy" in result.output
+    assert "--allow-data-loss NODE`" in run("check", "--cluster", f"{shard.primary.host}:{shard.primary.port}").output
 
 
 @in_virtual_time
