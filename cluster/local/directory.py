@@ -23,6 +23,7 @@ CATALOG_NAME = NODES_FILE_NAME + store.SUFFIX
 LOG_NAME = "node.log"
 PID_NAME = "node.pid"
 SCALE_PLAN_NAME = "scale.json"
+REMOVED_PREFIX = "removed-node-"
 IGNORE_NAME = ".gitignore"
 IGNORE_TEXT = "# Made by pyredis-cluster: data, logs and the secret of a local cluster.\n*\n"
 CLUSTER_FROM_NODE = Path(os.pardir)

@@ -49,6 +49,7 @@ from .directory import (
     LOG_NAME,
     NODES_FILE_NAME,
     PID_NAME,
+    REMOVED_PREFIX,
     SCALE_PLAN_NAME,
     SECRET_NAME,
     TLS_NAME,
@@ -328,13 +329,24 @@ class LaunchedCluster:
             saved = Holding(Catalog().apply(Change(1, "", writes)))
             store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved)
 
-    def remove_node(self, node: LaunchedNode) -> None:
-        """Stop a node that has left the cluster, and delete its directory."""
+    def remove_node(self, node: LaunchedNode, *, keep_files: bool = False) -> Path | None:
+        """Stop a node that has left the cluster, and delete its directory.
+
+        With `keep_files`, a directory that is not empty is renamed instead, and returned.
+        """
         if node.process is not None:
             processes.stop([node.process])
         self.nodes.remove(node)
-        shutil.rmtree(self.node_directory(node.port), ignore_errors=True)
+        directory, kept = self.node_directory(node.port), None
+        if keep_files and any(directory.glob("*")):
+            try:
+                kept = directory.rename(self.directory / f"{REMOVED_PREFIX}{node.port}-{secrets.token_hex(4)}")
+            except OSError:  # It may be a mount point.
+                kept = directory
+        else:
+            shutil.rmtree(directory, ignore_errors=True)
         self.save()
+        return kept
 
     @property
     def plain_url(self) -> str:
@@ -410,13 +422,19 @@ class LaunchedCluster:
         Raises:
             LaunchError: If one exits, is silent for START_TIMEOUT_S or loads for LOAD_TIMEOUT_S. New nodes are then
                 killed. Restarted ones are left running, because they may have accepted writes.
+                Also if a node's config file is unusable, after the other nodes have started.
         """
-        starting = list(nodes)
-        new = [node for node in starting if node.process is None]
         self._require_no_running_copy(access)
-        for node in starting:
-            require_free_ports(self.bind, node.port, node.gateway_port, standalone=self.standalone)
-            self.prepare_config(node)
+        starting, problems = [], []
+        for node in nodes:
+            try:
+                self.prepare_config(node)
+            except LaunchError as error:
+                problems.append(f"node {node.port} did not start: {error}")
+            else:
+                require_free_ports(self.bind, node.port, node.gateway_port, standalone=self.standalone)
+                starting.append(node)
+        new = [node for node in starting if node.process is None]
         launches = [
             Launch(node.arguments, self.log_path(node.port), self.node_directory(node.port)) for node in starting
         ]
@@ -432,6 +450,19 @@ class LaunchedCluster:
         except BaseException:
             processes.kill([node.process for node in new if node.process is not None])
             raise
+        if problems:
+            started = f"{counted(len(starting), 'other node')} started."
+            raise LaunchError("\n".join([*problems, started, self._suggest_config_remedy()]))
+
+    def _suggest_config_remedy(self) -> str:
+        remedy = f"If a node has lost only its {CONFIG_NAME}, copy that of a similar node and correct the ports."
+        if self.standalone:
+            return remedy
+        check = format_command("check", *directory_arguments(self.directory))
+        return (
+            f"{remedy}\nIf its data is lost too, run `{check}` to see how to restore its shard. "
+            "Then replace the node with `del-node` and `add-node`."
+        )
 
     def prepare_config(self, node: LaunchedNode) -> Path:
         """Make a node's config file usable wherever the directory is now, and return it. Raises LaunchError."""
@@ -516,7 +547,8 @@ class LaunchedCluster:
             shutil.rmtree(self.node_directory(node.port), ignore_errors=True)
         for name in (DESCRIPTION_NAME, SECRET_NAME, SCALE_PLAN_NAME):
             (self.directory / name).unlink(missing_ok=True)
-        shutil.rmtree(self.directory / TLS_NAME, ignore_errors=True)
+        for directory in (self.directory / TLS_NAME, *self.directory.glob(f"{REMOVED_PREFIX}*")):
+            shutil.rmtree(directory, ignore_errors=True)
         for leftover in self.directory.glob("reshard-*.json"):
             leftover.unlink()
         remove_private_directory(self.directory)

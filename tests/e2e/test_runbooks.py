@@ -6,6 +6,7 @@ A block shows only some lines of each command's output, and `...` stands for any
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -29,10 +30,11 @@ KEYS = [f"key:{number}" for number in range(100)]
 DOCUMENTED_TIME = "2026-05-17T09:30:12Z"
 CHECK_ATTEMPTS = 60
 SYNC = "--durability sync"
+NO_REPLICAS = "--nodes 4 --replicas 0"
 
 
 class Outage:
-    """A six-node cluster with KEYS in the working directory. Its methods take the documented ports."""
+    """A cluster with KEYS in the working directory. Its methods take the documented ports."""
 
     def __init__(self, options: str) -> None:
         self._folder = Folder(Path.cwd())
@@ -93,30 +95,52 @@ def damage(outage: Outage, *ports: int) -> None:
     outage.run("start 7000")
 
 
+def damage_after_shutdown(outage: Outage) -> None:
+    outage.run("stop 7000")
+    [path] = outage.locate(7000).glob("appendonlydir/*.incr.aof")
+    path.write_bytes(path.read_bytes().replace(b"key:", b"KEY:"))
+    outage.follow("pyredis-cluster inspect .pyredis-cluster/7000  # exits with 1", "would lose nothing")
+
+
+def replace_disks(outage: Outage, *ports: int) -> None:
+    outage.run("kill 7003")
+    for port in ports:
+        outage.run(f"kill {port}")
+        shutil.rmtree(outage.locate(port))
+        outage.locate(port).mkdir()
+
+
 def run_lines(*lines: str) -> Callable[[Outage], None]:
     return lambda outage: outage.run(*lines)
 
 
 FAULTS: dict[str, tuple[str, Callable[[Outage], None]]] = {
     "Start the shard's nodes": ("", run_lines("kill 7003", "kill 7000")),
-    "If the primary is gone for good": ("", run_lines("kill 7003", "kill 7000", "start 7003")),
+    "If the primary is gone for good": ("", run_lines("kill 7003", "kill 7000")),
     "If the replica is gone for good": (
         SYNC,
         run_lines("kill --signal STOP 7000 7003", "kill 7000 7003", "start 7000"),
     ),
     "If the whole shard is gone for good": ("", run_lines("kill 7003", "kill 7000")),
     "Bring the nodes back": ("", run_lines("kill 7004 7005", "kill 7000")),
-    "If the nodes are gone for good": ("", run_lines("kill 7004 7005", "kill 7000")),
+    "If the nodes are gone for good": ("", lambda outage: replace_disks(outage, 7004, 7005, 7000)),
     "The disk is full": ("", fail_a_save),
     "If another node has a good copy": (SYNC, lambda outage: damage(outage, 7000)),
     "If no good copy is left": ("", lambda outage: damage(outage, 7000, 7003)),
+    "A disk was replaced": ("", lambda outage: replace_disks(outage, 7000)),
     "A primary is out of memory": ("", run_lines("call --cluster 7000 config set maxmemory 1")),
     "A primary has too few replicas": (f"{SYNC} --set min-sync-replicas=1", run_lines("kill 7003")),
+    "If a local cluster remembers the password": ("", run_lines("config set requirepass forgotten")),
     "Set a new password": ("", run_lines("call catalog set requirepass forgotten")),
     "Replay the AOFs": ("", run_lines("call flushall")),
     "Restore a backup": ("", run_lines("backup backups/today", "call flushall")),
 }
 """The options of `create` and the fault for each heading."""
+CASES = [
+    *(pytest.param(heading, *fault, id=heading) for heading, fault in FAULTS.items()),
+    pytest.param("If no good copy is left", NO_REPLICAS, damage_after_shutdown, id="Damage without replicas"),
+    pytest.param("Set a new password", NO_REPLICAS, FAULTS["Set a new password"][1], id="Password without replicas"),
+]
 
 
 def find_heading(block: Block) -> str:
@@ -130,14 +154,25 @@ def test_every_section_with_commands_has_a_fault() -> None:
 
 @pytest.mark.requires("bash")
 @pytest.mark.usefixtures("in_empty_directory")
-@pytest.mark.parametrize("heading", FAULTS)
-def test_commands_repair_the_fault(heading: str) -> None:
-    options, cause_fault = FAULTS[heading]
+@pytest.mark.parametrize(("heading", "options", "cause_fault"), CASES)
+def test_commands_repair_the_fault(heading: str, options: str, cause_fault: Callable[[Outage], None]) -> None:
     cause_fault(outage := Outage(options))
     for block in blocks_for(Runner.RUNBOOK):
         if find_heading(block) == heading:
             outage.follow_block(block)
     if cause_fault is not fail_a_save:  # The disk still fails.
         outage.follow("pyredis-cluster check")
+    assert all(node.alive for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes)
     outage.run("call set b again")
     assert (int(succeed("call", "exists", *KEYS)) < len(KEYS)) == ("whole shard" in heading)
+
+
+@pytest.mark.usefixtures("in_empty_directory")
+@pytest.mark.system
+def test_files_of_stopped_nodes_are_kept_until_destroy() -> None:
+    outage = Outage("")
+    outage.run("stop 7003 7004", "del-node 7003", "del-node 7004 --keep-process", "del-node 7004")
+    assert "4 of 4 running" in succeed("start")
+    assert len([*DEFAULT_DIRECTORY.glob("removed-node-*/dump.rdb")]) == 2
+    outage.run("destroy --yes")
+    assert not DEFAULT_DIRECTORY.exists()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import closing, suppress
 from dataclasses import replace
 
@@ -25,8 +26,9 @@ from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group
 from ...admin.settings import find_missing_settings
-from ...admin.topology import Member, Topology, read_member
-from ...errors import NodeRefused, OperatorError
+from ...admin.topology import Member, NodeView, Topology, read_member
+from ...errors import LaunchError, NodeRefused, OperatorError
+from ...local.launcher import LaunchedNode
 from ...local.locate import find_named_node
 from ...local.target import Target
 from ..options import Endpoint, Operator, allow_options, endpoint_value, with_target
@@ -156,16 +158,38 @@ def del_node_command(
 ) -> None:
     """Remove a node that has no slots from the cluster.
 
-    A local node is also stopped, and its data is deleted.
+    A local node is also stopped, and its data is deleted. If it was not responding, its files are kept.
     """
     # An interrupted removal could not be repeated, because the cluster may have forgotten the node.
     with target.lock(), target.read() as topology, interrupts.deferred():
-        node_id = topology.find_id(name)
-        launched = target.local.find_node(node_id) if target.local is not None else None
-        address = forget_node(topology, node_id, allowed=allowed)
-        operator.console.print(f"{address or node_id} was removed from the cluster")
-        if launched is not None and not keep_process:
-            target.require_local().remove_node(launched)
+        launched, was_reachable = _find_leftover(target, name, topology.views.values()), False
+        if launched is None:
+            node_id = topology.find_id(name)
+            launched = target.local.find_node(node_id) if target.local is not None else None
+            was_reachable = node_id in topology.members
+            address = forget_node(topology, node_id, allowed=allowed)
+            operator.console.print(f"{address or node_id} was removed from the cluster")
+            remaining = [view for view in topology.views.values() if view.node_id != node_id]
+            launched = launched or _find_leftover(target, str(address or node_id), remaining)
+        else:
+            operator.console.print(f"{name} had already left the cluster")
+        if launched is None or keep_process:
+            return
+        if kept := target.require_local().remove_node(launched, keep_files=not was_reachable):
+            operator.console.print(
+                f"Its files may have writes that no other node has, so they are kept in {kept}.", soft_wrap=True
+            )
+
+
+def _find_leftover(target: Target, name: str, members: Collection[NodeView]) -> LaunchedNode | None:
+    """Return the named local node if it is stopped and is none of `members`. It may have lost the file with its ID."""
+    try:
+        node = find_named_node(local := target.require_local(), name)
+    except LaunchError:
+        return None
+    if node.alive or any(view.address and view.address.port == node.port for view in members):
+        return None
+    return None if any(local.find_node(view.node_id) is node for view in members) else node
 
 
 @click.command()
