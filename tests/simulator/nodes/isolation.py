@@ -6,6 +6,7 @@ import faulthandler
 import gc
 import multiprocessing
 import pkgutil
+import signal
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
@@ -19,8 +20,10 @@ from pyredis_cluster.node.modules import builtin
 from .plan import Plan
 from .run import Result, Run
 
-TIMEOUT_S = 300
-"""A run that takes this much real time is in a loop without any call to its host."""
+CPU_TIMEOUT_S = 300
+"""A run that takes this much CPU time is in a loop without any call to its host."""
+TIMEOUT_S = 3600
+"""A run that takes this much real time is blocked. On a busy machine, a healthy one can take many minutes."""
 
 Execute = Callable[[Plan], Result]
 
@@ -43,6 +46,8 @@ def _execute(plan: Plan) -> Result:
 
 def _run_in_child(plan: Plan, execute: Execute, results: Connection) -> None:
     faulthandler.dump_traceback_later(TIMEOUT_S, exit=True)
+    faulthandler.register(signal.SIGPROF, chain=True)
+    signal.setitimer(signal.ITIMER_PROF, CPU_TIMEOUT_S)
     results.send(execute(plan))
 
 
