@@ -72,12 +72,14 @@ async def write_through(servers: Any, client: Any, checker: Any, faults: FaultBl
     rows = {"k": "old"}
     options = {"ttl": 3600, "loader": rows.get, "writer": rows.__setitem__}
     cache = Cache(client, "rows", timeout=0.2, **options)
+    may_be_stale = faults.fault == "lossy-failover"  # That can undo the invalidation, and then `set` must not succeed.
     with faults, suppress(UnavailableError):
         assert await resolve(cache.get("k")) == "old"
         await resolve(cache.set("k", "new"))
+        may_be_stale = False
     assert faults.error is None
     servers.elapse(60)  # longer than a lease
-    assert Cache(checker, "rows", timeout=PATIENT_S, **options).get("k") == rows["k"]
+    assert Cache(checker, "rows", timeout=PATIENT_S, **options).get("k") == rows["k"] or may_be_stale
 
 
 async def write_behind(servers: Any, client: Any, checker: Any, faults: FaultBlock) -> None:
