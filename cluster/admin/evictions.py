@@ -109,7 +109,7 @@ def hold_eviction(topology: Topology, primaries: Iterable[Member], *, allows_evi
         except NodeRefused as error:
             may_evict = int(primary.info.get("maxmemory", 0)) and primary.info["maxmemory_policy"] != "noeviction"
             # A user without @admin, or a relay, can still load keys if no eviction is at stake.
-            if not error.message.startswith(("NOPERM", "ERR")) or (may_evict and not allows_eviction):
+            if error.code not in ("NOPERM", "ERR") or (may_evict and not allows_eviction):
                 raise
 
 

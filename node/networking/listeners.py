@@ -13,6 +13,8 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from pyredis_cluster.client.protocol.error_texts import MAX_CLIENTS
+
 from ..config.config import Config
 from ..config.kinds import ConfigError
 from ..host import platform
@@ -26,7 +28,7 @@ log = logging.getLogger("pyredis")
 ACCEPTS_PER_EVENT_MAX = 64
 """Each accept takes about 50 µs. Further connections wait in the kernel's backlog."""
 
-_MAXCLIENTS = b"-ERR max number of clients reached\r\n"
+_MAXCLIENTS = f"-ERR {MAX_CLIENTS} reached\r\n".encode()
 _PROTECTED = (
     b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is set for "
     b"the default user. In this mode connections are only accepted from the loopback interface. If you want to "
