@@ -21,7 +21,6 @@ from pyredis_cluster.node.persistence.rdb.writer import (
     CLUSTER_ID_AUX,
     CLUSTER_NAME_AUX,
     DATASET_BYTES_AUX,
-    LIBRARY_BYTES_AUX,
 )
 from pyredis_cluster.node.protocol.errors import as_text
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump, parse_shebang
@@ -156,7 +155,7 @@ def load_snapshots(
             raise OperatorError("the cluster has keys. Use --replace to overwrite existing keys. Other keys are kept.")
         check_replicas(layout)
         needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
-        check_memory(layout, needed, max((each.read_number(LIBRARY_BYTES_AUX) for each in snapshots), default=0))
+        check_memory(layout, needed)
         require_allowed([*_list_overwrite_losses(snapshots, layout), *_list_displaced_keys(layout, needed)], allowed)
         if settings:
             require_allowed(list_setting_losses(layout.topology, settings), allowed)
@@ -200,14 +199,13 @@ def check_replicas(layout: Layout) -> None:
             raise OperatorError(f"{problem} Nothing was written.")
 
 
-def check_memory(layout: Layout, needed: Counter[str], library_bytes: int = 0) -> None:
-    """Raise OperatorError if the bytes that a primary needs, by its ID, and the libraries exceed its limit."""
+def check_memory(layout: Layout, needed: Counter[str]) -> None:
+    """Raise OperatorError if the bytes that a primary needs, by its ID, exceed its limit."""
     for primary in layout.primaries:
         if (use := primary.memory_use) is None:
             continue
         # Existing keys may be replaced, so only an empty node's memory is sure to stay in use.
         free_bytes = use.limit_bytes - (0 if primary.key_count else use.used_bytes)
-        free_bytes -= max(0, library_bytes - int(primary.info.get("mem_module_libraries", 0)))
         if needed[primary.node_id] > free_bytes:
             raise OperatorError(
                 f"{primary.address} needs about {needed[primary.node_id]:,} bytes for its keys, but its {use.limit} "

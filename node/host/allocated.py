@@ -22,6 +22,9 @@ from ..native.binding import native
 from .platform import malloc_bytes
 from .system import HOST
 
+LIBRARY_MAX_BYTES = 32 << 20
+"""This bounds the error if clients write while another thread imports a library."""
+
 USED_MIN_BYTES = 1 << 10
 """The minimum reported usage, so that nothing fits under a tiny maxmemory, as in Redis."""
 
@@ -107,23 +110,38 @@ class NativeMemory:
 
 
 class LibraryMemory:
-    """The part of `used_memory` that is the code of lazily imported libraries, such as NumPy."""
+    """The code of lazily imported libraries, such as NumPy. Like the program's own, it is left out of `used_memory`.
+
+    Otherwise the first command that needs a library would evict keys, even if it is a read or fails.
+    """
 
     size_bytes = 0
+    reserved_bytes = 0
+    """The most that the imports in progress can still add to `size_bytes`."""
+    has_c_allocator = False
 
     @classmethod
     @contextmanager
     def measure(cls) -> Iterator[None]:
-        """Count what the block allocates."""
+        """Leave out what the block allocates, up to 32 MB."""
 
         def read() -> int:
+            if cls.has_c_allocator and native is not None:
+                return native.allocated()
             with suppress(AttributeError):
-                return (native.allocated() if native is not None else 0) or _allocated_bytes()
+                return _allocated_bytes()
             return HOST.private_bytes()
 
         before_bytes = read()
-        yield
-        cls.size_bytes += max(0, read() - before_bytes)
+        cls.reserved_bytes += LIBRARY_MAX_BYTES
+        try:
+            yield
+        finally:
+            more_bytes = min(max(0, read() - before_bytes), LIBRARY_MAX_BYTES)
+            cls.size_bytes += more_bytes
+            if cls.has_c_allocator and native is not None:
+                native.add_allocated(-more_bytes)
+            cls.reserved_bytes -= LIBRARY_MAX_BYTES
 
 
 def _has_debug_allocator() -> bool:
@@ -151,11 +169,11 @@ class Allocated:
         """
         if native is not None and not _has_debug_allocator() and native.install_allocator():
             self._read = self.latest = native.allocated
-            self.is_current = True
+            self.is_current = LibraryMemory.has_c_allocator = True
             return
         with suppress(AttributeError):
-            self._baseline_bytes = _allocated_bytes() - excluded_bytes()
-            self._read = lambda: _allocated_bytes() - excluded_bytes()
+            self._baseline_bytes = _allocated_bytes() - excluded_bytes() - LibraryMemory.size_bytes
+            self._read = lambda: _allocated_bytes() - excluded_bytes() - LibraryMemory.size_bytes
 
     def measure(self) -> int:
         """Return the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, otherwise O(memory)."""

@@ -43,7 +43,6 @@ from ..execution.memory.reclaiming import Reclaimer
 from ..execution.pubsub.events import KeyspaceEvents
 from ..execution.pubsub.peers import Peers
 from ..host import logging as log_format
-from ..host.allocated import LibraryMemory
 from ..host.controlled_clock import ControlledClock
 from ..host.platform import IS_FORK_SAFE
 from ..host.system import HOST
@@ -55,7 +54,7 @@ from ..modules.services import Shards
 from ..modules.tasks import Tasks
 from ..networking.migrate_links import MigrateLinks
 from ..persistence.aof.manager import AppendOnlyFile
-from ..persistence.rdb.writer import DATASET_BYTES_AUX, LIBRARY_BYTES_AUX
+from ..persistence.rdb.writer import DATASET_BYTES_AUX
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import CommandError
 from ..replication.replication import Replication, Shard
@@ -409,7 +408,7 @@ class DataNode(Server):
             aux |= self.catalog.catalog.identity_aux()
         if has_all_keys and self.observers.info_fields():  # `restore` must know how much memory the indexes need.
             dataset_bytes = max(0, self.allocated.measure() - self.measure_overhead()["overhead.total"])
-            aux |= {DATASET_BYTES_AUX: b"%d" % dataset_bytes, LIBRARY_BYTES_AUX: b"%d" % LibraryMemory.size_bytes}
+            aux[DATASET_BYTES_AUX] = b"%d" % dataset_bytes
         return aux
 
     def prepare_child(self, title: str) -> None:
@@ -490,7 +489,7 @@ class DataNode(Server):
             "lua.caches": self.scripting.scripts.memory_bytes,
             "functions.caches": sum(map(len, self.scripting.functions.codes)),
         }
-        return {**sizes, "overhead.total": sum(sizes.values()) + LibraryMemory.size_bytes}
+        return {**sizes, "overhead.total": sum(sizes.values())}
 
     def _not_counted_bytes(self) -> int:
         migrations_bytes = 0 if self._migrations is None else self._migrations.buffered_bytes

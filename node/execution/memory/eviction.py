@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from sys import getsizeof
 
-from ...host.allocated import Allocated, buffer_bytes
+from ...host.allocated import Allocated, LibraryMemory, buffer_bytes
 from ...host.clock import start_time_slice
 from ...host.system import HOST
 from ...networking.reactor import Reactor
@@ -189,16 +189,19 @@ class Eviction:
     # Measuring
 
     def _transient_bytes(self) -> int:
-        """Return the memory that is about to be freed: pending replies, and requests that could never fit."""
+        """Return the memory that soon stops counting: pending replies, requests that could never fit, and libraries.
+
+        The replies to a slow reader do count, unless it has sent CLIENT NO-EVICT, as the tools do to read large values.
+        """
         limit_bytes, transient_bytes = self._config.maxmemory, sum(map(getsizeof, self._oversized_request))
         for client in self.clients.values():
             if (connection := client.connection) is None:
                 continue
-            if client.out and not connection.writing and client.feed is None:
+            if client.out and (client.no_evict or not connection.writing) and client.feed is None:
                 transient_bytes += buffer_bytes(client.out)
             if connection.parser.pending_bytes and connection.parser.expected_bytes >= limit_bytes:
                 transient_bytes += connection.parser.held_max_bytes
-        return transient_bytes
+        return transient_bytes + LibraryMemory.reserved_bytes
 
     def _measure(self) -> None:
         began_ns = HOST.monotonic_ns()

@@ -22,7 +22,6 @@ CHUNK_BYTES: Final = 1 << 16
 CLUSTER_ID_AUX: Final = b"pyredis-cluster-id"
 CLUSTER_NAME_AUX: Final = b"pyredis-cluster-name"
 DATASET_BYTES_AUX: Final = b"pyredis-dataset-bytes"
-LIBRARY_BYTES_AUX: Final = b"pyredis-library-bytes"
 
 
 class Progress:

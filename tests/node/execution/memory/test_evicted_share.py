@@ -5,9 +5,13 @@ from __future__ import annotations
 import random
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 import redis
+from pyredis_cluster.admin.connections import Access, AdminConnection
+from pyredis_cluster.admin.plan import Address
+from pyredis_cluster.importer.scan import dump_keys
 
 from tests.support.processes import Processes, wait_until
 
@@ -76,3 +80,27 @@ def test_evicted_share_is_near_the_excess(processes: Processes, case: str) -> No
         for start in range(KEYS, 2 * KEYS, 500):
             fill(range(start, start + 500))
             assert cache.dbsize() > 0.55 * KEYS  # A table of terms doubles once when its entries keep changing.
+
+
+@pytest.mark.parametrize(
+    "command", ["FT.SEARCH none x", "FT.CREATE i SCHEMA f TEXT", "TS.RANGE none - +", "VADD v VALUES 1 1 a"]
+)
+def test_loading_libraries_evicts_nothing(processes: Processes, command: str) -> None:
+    with redis.Redis(port=processes.node(maxmemory_policy="allkeys-lru").port) as cache:
+        cache.mset({f"key:{number}": "value" for number in range(KEYS)})
+        cache.config_set("maxmemory", cache.info()["used_memory"] + (4 << 20))
+        with suppress(redis.ResponseError):
+            cache.execute_command(*command.split())
+        assert cache.info()["mem_module_libraries"] > 4 << 20
+        assert cache.set("key:0", "new")
+        assert cache.info()["evicted_keys"] == 0
+
+
+def test_dumping_large_values_evicts_nothing(processes: Processes) -> None:
+    port, keys = processes.node(maxmemory_policy="allkeys-lru").port, [b"a", b"b"]
+    with redis.Redis(port=port) as cache, AdminConnection(Address("127.0.0.1", port), Access()) as tool:
+        for key in keys:
+            cache.set(key, random.randbytes(20 << 20))
+        cache.config_set("maxmemory", "45mb")
+        assert all(dump_keys(tool, keys))
+        assert cache.dbsize() == len(keys)
