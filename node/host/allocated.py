@@ -127,7 +127,7 @@ class LibraryMemory:
 
         def read() -> int:
             if cls.has_c_allocator and native is not None:
-                return native.allocated()
+                return int(native.allocated())
             with suppress(AttributeError):
                 return _allocated_bytes()
             return HOST.private_bytes()
