@@ -105,6 +105,9 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
         )
     if absent := [each for each in primary.awaited_ids if each in topology.unreachable]:
         return _suggest_start(topology, absent, "which may have later writes")
+    if "damaged" in primary.cluster_info.get("cluster_data_flags", ""):
+        repair = f"{primary.address} has damaged files. Stop it, and see what `inspect --repair` would keep."
+        return repair if best is primary else f"{repair} If {best.address} has more, {promotion}."
     if best is not primary:
         return f"{best.address} has more data than its restarted primary. If it is not elected, {promotion}."
     # A primary with keys cannot be removed. It has a remedy of its own.

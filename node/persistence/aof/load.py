@@ -42,7 +42,7 @@ CommandFilter = Callable[[list[list[bytes]]], list[list[bytes]]]
 
 
 class SnapshotIsLaterError(LoadError):
-    """The AOF has lost writes that the RDB file has. Its size did not show that, because lost pages are zeros."""
+    """The AOF has lost writes that the RDB file has. Its size did not show that: they are zeros, or damaged."""
 
 
 class AofLoad:
@@ -133,6 +133,10 @@ class AofLoad:
             remedy = f"If it was shortened on purpose, delete {self._files.name}.synced"
             raise DamageError(path, commands.applied, f"{reader.synced_size} bytes of it had been synced. {remedy}")
         if is_damaged:
+            is_complete = is_last and reader.size >= self._files.synced_sizes.get(entry, 0)
+            if is_complete and self._saved_bytes == self.bytes_total:
+                log.warning("%s is damaged at offset %d, but the RDB file has all its writes.", path, commands.applied)
+                raise SnapshotIsLaterError
             reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
             raise DamageError(path, commands.applied, f"{reason} reading the append only file {entry.name}")
         if commands.applied < (size := self._files.synced_sizes.get(entry, 0)):

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 from pyredis_cluster.chaos.damage import DAMAGES
+from pyredis_cluster.node.storage.codecs.errors import LoadError
 
 from tests.cluster.cli.test_cli import create, fail, run, succeed
 from tests.node.persistence.aof.test_manager import DIRECTORY, INCREMENT, Start, rewrite, start, write
@@ -77,6 +78,21 @@ def test_node_loads_the_later_of_a_repaired_aof_and_a_snapshot(start: Start, sav
     assert ("backup" in fail("inspect", ".")) == (loss != "nothing")
     assert f"would lose {loss}" in succeed("inspect", ".", "--repair")
     assert start().ask("GET", "a") == b"value%d" % max(2, saved_after)
+
+
+@pytest.mark.parametrize("later_write", ["none", "kept", "cut off"])
+def test_damaged_aof_needs_no_repair_only_if_the_snapshot_has_every_write(start: Start, later_write: str) -> None:
+    write(node := start(appendfsync="always"), "SET", "a", "value")
+    node.ask("SAVE")
+    end = INCREMENT.stat().st_size if later_write == "cut off" else None
+    if later_write != "none":
+        write(node, "SET", "b", 1)
+    INCREMENT.write_bytes(INCREMENT.read_bytes().replace(b"value", b"valuE")[:end])
+    if later_write == "none":
+        assert start().ask("GET", "a") == b"value"
+    else:
+        with pytest.raises(LoadError, match="damaged"):
+            start()
 
 
 def test_damaged_snapshot_does_not_make_a_repair_lossless(start: Start) -> None:
