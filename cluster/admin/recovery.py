@@ -105,7 +105,7 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
         )
     if absent := [each for each in primary.awaited_ids if each in topology.unreachable]:
         return _suggest_start(topology, absent, "which may have later writes")
-    if "damaged" in primary.cluster_info.get("cluster_data_flags", ""):
+    if "damaged" in primary.info.get("cluster_data_flags", ""):
         repair = f"{primary.address} has damaged files. Stop it, and see what `inspect --repair` would keep."
         return repair if best is primary else f"{repair} If {best.address} has more, {promotion}."
     if best is not primary:

@@ -93,6 +93,9 @@ def damage(outage: Outage, *ports: int) -> None:
         for path in outage.locate(port).glob("appendonlydir/*.incr.aof"):
             path.write_bytes(path.read_bytes().replace(b"the last write", b"THE LAST WRITE"))
     outage.run("start 7000")
+    if 7003 in ports:
+        outage.run("stop 7005", "start 7003")  # With every node running, `start` would wait for the shard.
+        outage.follow("pyredis-cluster check  # exits with 1", "has damaged files. Stop it")
 
 
 def damage_after_shutdown(outage: Outage) -> None:
