@@ -168,13 +168,19 @@ def choose_primary(topology: Topology, location: Location) -> Member:
 
 
 def forget_node(
-    topology: Topology, node_id: str, *, allowed: Collection[Risk] = (), will_rejoin: bool = False
+    topology: Topology,
+    node_id: str,
+    *,
+    allowed: Collection[Risk] = (),
+    will_rejoin: bool = False,
+    will_stop: bool = False,
 ) -> Address | None:
     """Remove a node from the cluster and return its address.
 
     Its replicas move to other primaries. The node is reset if it is reachable. Members that are down learn of the
     removal when they return. With `will_rejoin`, it gets a new ID and loses its connections, so that another process
-    that is about to remove it too cannot hit it in its next role.
+    that is about to remove it too cannot hit it in its next role. With `will_stop`, the caller stops the node, so it
+    is not reset: a reset would empty a replica's data files.
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
@@ -198,10 +204,12 @@ def forget_node(
     with allowing_data_loss(overridden, in_any_mode=gives_up_majority):
         for other in recipients:
             other.connection.call("CLUSTER", "FORGET", node_id)
-    if member := topology.members.get(node_id):
+    if (member := topology.members.get(node_id)) and not will_stop:
         _reset_removed(member, others, will_rejoin=will_rejoin)
 
     def describe_still_known(members: list[Member]) -> str | None:
+        if member and will_stop:  # The last check comes after all have forgotten the node, and ignore its claims.
+            _keep_if_promoted(member, others)
         knowing = [other for other in members if node_id in other.views]
         return f"{knowing[0].address} still knows the node" if knowing else None
 
@@ -220,16 +228,21 @@ def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: boo
     try:
         with allowing_data_loss([member]):  # Its check for other copies would use a stale view. Ours has passed.
             member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT", *condition)
-    except (NodeRefused, NodeUnreachable):  # In sync mode, a new primary that cannot lead closes the connection.
-        if not read_member(member.connection).myself.ranges:
-            raise
+    except (NodeRefused, NodeUnreachable):
+        _keep_if_promoted(member, others)
+        raise
+    if will_rejoin:
+        member.connection.call("CLIENT", "KILL", "TYPE", "normal")
+
+
+def _keep_if_promoted(member: Member, others: Sequence[Member]) -> None:
+    # The read is retried, because in sync mode a new primary that cannot lead closes the connection.
+    if wait_until_members([member.connection], lambda _: None, FORGET_TIMEOUT_S)[0].myself.ranges:
         invite(Topology({each.node_id: each for each in others}), [member])
         raise OperatorError(
             f"{member.address} has just taken over slots, so it stays a member. To remove it, first fail "
             "over or move its slots away."
         ) from None
-    if will_rejoin:
-        member.connection.call("CLIENT", "KILL", "TYPE", "normal")
 
 
 def _require_removable(topology: Topology, node_id: str, allowed: Collection[Risk]) -> NodeView:

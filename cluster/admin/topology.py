@@ -10,6 +10,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
@@ -485,6 +486,10 @@ class ClusterIdentity:
         """Return `addresses`, followed by the other seeds."""
         return [*dict.fromkeys([*self.addresses, *seeds])]
 
+    @property
+    def is_known(self) -> bool:
+        return bool(self._node_ids)
+
     def verify(self, address: Address, node_ids: Collection[str]) -> None:
         """Learn the IDs in a server's CLUSTER NODES, or raise NodeUnreachable if none of them is of this cluster."""
         if self._node_ids and self._node_ids.isdisjoint(node_ids):
@@ -550,16 +555,17 @@ def read_member(connection: AdminConnection, *, allow_standalone: bool = False) 
 def read_topology(
     seeds: Sequence[Address], access: Access, identity: ClusterIdentity | None = None, *, allow_standalone: bool = False
 ) -> Topology:
-    """Discover and read every node, starting from the first seed that responds. The caller closes the result.
+    """Discover and read every node, starting from the seed that `choose_seed` returns. The caller closes the result.
 
     A caller that reads repeatedly passes the same `identity`, so that any node of the last result can be the seed,
     and nodes that are not in the cluster any more are skipped.
 
     Raises:
         NodeUnreachable: If no seed responds.
+        OperatorError: If the seeds belong to different clusters.
     """
     identity = identity or ClusterIdentity()
-    first = _first_member(identity.extend_seeds(seeds), access, identity, allow_standalone=allow_standalone)
+    first = choose_seed(identity.extend_seeds(seeds), access, identity, allow_standalone=allow_standalone)
     topology = Topology({first.node_id: first})
     if first.is_standalone:
         return topology
@@ -572,28 +578,71 @@ def read_topology(
     return topology
 
 
-def _first_member(
-    seeds: Sequence[Address], access: Access, identity: ClusterIdentity, *, allow_standalone: bool
+def choose_seed(
+    seeds: Sequence[Address], access: Access, identity: ClusterIdentity, *, allow_standalone: bool = False
 ) -> Member:
-    failures: list[str] = []
+    """Return a node of the cluster that the seeds stand for. The caller closes its connection.
+
+    The first seed may have lost its files, so the seeds that it does not list are read too, unless `identity` is known.
+
+    Raises:
+        NodeUnreachable: If no seed responds.
+        NodeRefused: If a seed is busy with a script, or refuses while no other seed leads to a cluster.
+        OperatorError: If the seeds belong to different clusters.
+    """
+    found: list[Member] = []
+    failures: list[OperatorError] = []
+    with ExitStack() as on_error:
+        for seed in seeds:
+            if any(identity.is_known or each.is_standalone or _has_member_at(each, seed) for each in found):
+                continue
+            connection = on_error.enter_context(AdminConnection(seed, access))
+            try:
+                found.append(_read_seed(connection, identity, allow_standalone=allow_standalone))
+            except (NodeUnreachable, NodeRefused) as error:
+                connection.close()
+                if isinstance(error, NodeRefused) and error.code == "BUSY" and not identity.addresses:
+                    raise
+                failures.append(error)
+        formed = [each for each in found if any(view.ranges for view in each.views.values())]
+        refusals = [each for each in failures if isinstance(each, NodeRefused)]
+        if refusals and not formed and not identity.addresses:
+            raise refusals[0]
+        if not found:
+            raise NodeUnreachable("no node of the cluster is reachable: " + "; ".join(map(str, failures)))
+        chosen = max(formed or found, key=lambda each: len(each.views))
+        _require_one_cluster(chosen, formed)
+        identity.verify(chosen.address, () if chosen.is_standalone else chosen.views)
+        on_error.pop_all()
+    for each in found:
+        if each is not chosen:
+            each.connection.close()
+    return chosen
+
+
+def _read_seed(connection: AdminConnection, identity: ClusterIdentity, *, allow_standalone: bool) -> Member:
+    member = read_member(connection, allow_standalone=allow_standalone)
+    if identity.is_known:
+        is_stranger = member.is_standalone or member.is_outside(identity.cluster_id)
+        identity.verify(member.address, () if is_stranger else member.views)
+    if len(member.views) == 1 < len(identity.addresses) and not member.myself.slot_count:
+        raise NodeUnreachable(f"{member.address} has left the cluster")
+    return member
+
+
+def _has_member_at(node: Member, address: Address) -> bool:
+    return any(view.address == address and "handshake" not in view.flags for view in node.views.values())
+
+
+def _require_one_cluster(chosen: Member, seeds: Iterable[Member]) -> None:
+    """Reject a seed of another cluster, unless it has taken a member's address. That member counts as unreachable."""
     for seed in seeds:
-        connection = AdminConnection(seed, access)
-        try:
-            member = read_member(connection, allow_standalone=allow_standalone)
-            is_stranger = member.is_standalone or member.is_outside(identity.cluster_id)
-            identity.verify(seed, () if is_stranger else member.views)
-            if len(member.views) == 1 < len(identity.addresses) and not member.myself.slot_count:
-                raise NodeUnreachable(f"{seed} has left the cluster")
-            return member
-        except (NodeUnreachable, NodeRefused) as error:
-            connection.close()
-            if isinstance(error, NodeRefused) and not identity.addresses:
-                raise
-            failures.append(str(error))
-        except BaseException:
-            connection.close()
-            raise
-    raise NodeUnreachable("no node of the cluster is reachable: " + "; ".join(failures))
+        is_stranger = seed.is_outside(chosen.cluster_id) or chosen.views.keys().isdisjoint(seed.views)
+        if is_stranger and not _has_member_at(chosen, seed.address):
+            raise OperatorError(
+                f"{chosen.address} and {seed.address} belong to different clusters. "
+                "Stop the node that does not belong here, or choose a cluster with --cluster HOST:PORT."
+            )
 
 
 def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access) -> list[Member]:

@@ -86,7 +86,7 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     for compare in (_compare_views, _compare_clocks, _compare_modules, _compare_durability):
         found += compare(members)
     kinds = {finding.kind for finding in found}
-    if not with_repairs or Kind.NOT_JOINED in kinds:  # `fix` would turn a wiped node into a second cluster.
+    if not with_repairs or Kind.NOT_JOINED in kinds:  # `fix` does not form a cluster.
         return Findings(found)
     found += _check_catalog([member for member in members if member.has_catalog])
     if Kind.SYNC_WITHOUT_AOF in kinds and not _is_aof_off_by_choice(members):

@@ -29,7 +29,7 @@ from .._util.terminal import counted
 from ..admin.acl import Login
 from ..admin.connections import Access, AdminConnection, TlsFiles
 from ..admin.plan import Address, ShardLayout
-from ..admin.topology import Member
+from ..admin.topology import Member, Topology
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready, wait_until_members
 from ..errors import LaunchError, NodeRefused, NodeUnreachable
 from . import processes, registry
@@ -329,22 +329,14 @@ class LaunchedCluster:
             saved = Holding(Catalog().apply(Change(1, "", writes)))
             store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved)
 
-    def remove_node(self, node: LaunchedNode, *, keep_files: bool = False) -> Path | None:
-        """Stop a node that has left the cluster, and delete its directory.
-
-        With `keep_files`, a directory that is not empty is renamed instead, and returned.
-        """
+    def remove_node(self, node: LaunchedNode) -> Path:
+        """Stop a node that has left the cluster, and return where its files are kept until `destroy`."""
         if node.process is not None:
             processes.stop([node.process])
         self.nodes.remove(node)
-        directory, kept = self.node_directory(node.port), None
-        if keep_files and any(directory.glob("*")):
-            try:
-                kept = directory.rename(self.directory / f"{REMOVED_PREFIX}{node.port}-{secrets.token_hex(4)}")
-            except OSError:  # It may be a mount point.
-                kept = directory
-        else:
-            shutil.rmtree(directory, ignore_errors=True)
+        kept = self.node_directory(node.port)
+        with suppress(OSError):  # It may be missing, or a mount point.
+            kept = kept.rename(self.directory / f"{REMOVED_PREFIX}{node.port}-{secrets.token_hex(4)}")
         self.save()
         return kept
 
@@ -524,6 +516,20 @@ class LaunchedCluster:
             "the directory was deleted or moved to another file system. "
             "To keep the data, stop your clients and run these commands now, each only if the last one succeeded:"
         ) + "".join(f"\n  `{step}`" for step in steps)
+
+    def describe_lost_identities(self, topology: Topology) -> Iterator[str]:
+        """Name each node that runs on a member's port without being a member, and explain how to replace it."""
+        ports = {each.view.address.port for each in topology.unreachable.values() if each.view.address}
+        for node in self.nodes:
+            if node.port in ports and node.alive and self._read_node_id(node) not in (None, *topology.views):
+                stop, remove, add = (
+                    format_command(*words, node.port, *directory_arguments(self.directory))
+                    for words in (["stop"], ["del-node"], ["add-node", "--replica", "--port"])
+                )
+                yield (
+                    f"local node {node.port} has lost its {NODES_FILE_NAME} or was reset, so it is not a member. "
+                    f"Once its shard has a primary, run `{stop}`, `{remove}` and `{add}`."
+                )
 
     def require_directories(self) -> None:
         """Raise LaunchError if any node has lost its directory. It would exit at the next change of the topology."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -11,8 +11,8 @@ from ..admin.catalog import LOGIN_ENTRIES, read_catalog
 from ..admin.connections import Access
 from ..admin.plan import Address
 from ..admin.sentinel import GroupStatus, ProcessStatus, read_group
-from ..admin.topology import ClusterIdentity, Topology, read_topology
-from ..errors import LaunchError
+from ..admin.topology import ClusterIdentity, Topology, choose_seed, read_topology
+from ..errors import LaunchError, NodeRefused, NodeUnreachable
 from .directory import directory_arguments
 from .launcher import LaunchedCluster, LaunchedNode
 
@@ -42,6 +42,20 @@ class Target:
         if self.has_sentinels:
             return [self.read_group().require_primary()]
         return self.identity.extend_seeds(self.seeds) if self.local is None else self.local.running_addresses()
+
+    def order_seeds(self) -> list[Address]:
+        """Return `running_seeds` with a member first, for a shell, which adopts the cluster of its first node."""
+        seeds = self.running_seeds()
+        if len(seeds) > 1:
+            with suppress(NodeRefused, NodeUnreachable):  # A shell also serves restricted users and busy nodes.
+                member = choose_seed(seeds, self.access, self.identity)
+                member.connection.close()
+                seeds.sort(key=lambda seed: seed != member.address)
+        return seeds
+
+    def describe_lost_identities(self, topology: Topology) -> list[str]:
+        """See `LaunchedCluster.describe_lost_identities`."""
+        return [] if self.local is None else [*self.local.describe_lost_identities(topology)]
 
     def read_group(self) -> GroupStatus:
         """Read the status of local servers and their Sentinels, or raise LaunchError if all are stopped."""

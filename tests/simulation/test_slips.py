@@ -27,12 +27,13 @@ def start_empty_node(world: World) -> Node:
     return node
 
 
+@pytest.mark.parametrize("will_stop", [False, True])
 @pytest.mark.parametrize("is_sync", [False, True])
 @pytest.mark.parametrize("keys", [0, 1])
 @pytest.mark.parametrize("noticed_by", ["tool", "member", "replica"])
 @in_two_shards
 def test_del_node_spares_a_replica_that_has_just_been_promoted(
-    world: World, noticed_by: str, keys: int, is_sync: bool
+    world: World, noticed_by: str, keys: int, is_sync: bool, will_stop: bool
 ) -> None:
     # FORGET goes to the primary with the lowest ID.
     (other, _), (primary, replica) = sorted(world.list_shards(), key=lambda shard: shard[0].core.myself.id)
@@ -56,7 +57,7 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
         else:
             patch.setattr(AdminConnection, "call", call_late)
         with pytest.raises(OperatorError, match=r"slots|only copy"):
-            forget_node(topology, replica.core.myself.id)
+            forget_node(topology, replica.core.myself.id, will_stop=will_stop)
     settle(world)
     assert all(node.core.health.ok and len(node.core.nodes) == 4 for node in world.nodes)
     assert primary.call("DBSIZE") == replica.call("DBSIZE") == keys

@@ -150,7 +150,7 @@ def _prepare(
 
 @click.command("del-node")
 @click.argument("name", metavar="NODE")
-@click.option("--keep-process", is_flag=True, help="Leave a local node running after it is reset.")
+@click.option("--keep-process", is_flag=True, help="Empty a local node and leave it running.")
 @allow_options(Risk.DATA, Risk.MAJORITY)
 @with_target
 def del_node_command(
@@ -158,16 +158,16 @@ def del_node_command(
 ) -> None:
     """Remove a node that has no slots from the cluster.
 
-    A local node is also stopped, and its data is deleted. If it was not responding, its files are kept.
+    A local node is also stopped, and its files are kept until `destroy`. A node that keeps running is emptied.
     """
     # An interrupted removal could not be repeated, because the cluster may have forgotten the node.
     with target.lock(), target.read() as topology, interrupts.deferred():
-        launched, was_reachable = _find_leftover(target, name, topology.views.values()), False
+        launched = _find_leftover(target, name, topology.views.values())
         if launched is None:
             node_id = topology.find_id(name)
             launched = target.local.find_node(node_id) if target.local is not None else None
-            was_reachable = node_id in topology.members
-            address = forget_node(topology, node_id, allowed=allowed)
+            will_stop = launched is not None and not keep_process
+            address = forget_node(topology, node_id, allowed=allowed, will_stop=will_stop)
             operator.console.print(f"{address or node_id} was removed from the cluster")
             remaining = [view for view in topology.views.values() if view.node_id != node_id]
             launched = launched or _find_leftover(target, str(address or node_id), remaining)
@@ -175,10 +175,8 @@ def del_node_command(
             operator.console.print(f"{name} had already left the cluster")
         if launched is None or keep_process:
             return
-        if kept := target.require_local().remove_node(launched, keep_files=not was_reachable):
-            operator.console.print(
-                f"Its files may have writes that no other node has, so they are kept in {kept}.", soft_wrap=True
-            )
+        if (kept := target.require_local().remove_node(launched)).exists():
+            operator.console.print(f"The files of node {launched.port} are kept in {kept}", soft_wrap=True)
 
 
 def _find_leftover(target: Target, name: str, members: Collection[NodeView]) -> LaunchedNode | None:

@@ -15,7 +15,7 @@ from rich.text import Text
 
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.topology import on_each
+from ...admin.topology import Topology, on_each
 from ...backup.replicas import compare_replicas
 from ...diagnostics.check import check_cluster
 from ...diagnostics.events import merge_events, read_events
@@ -46,7 +46,8 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_k
     if target.has_sentinels:
         _show_group(operator, target, as_json)
         return
-    current = _read_status(target, hot_keys)
+    with target.read(allow_standalone=True) as topology:
+        current = _read_status(topology, hot_keys)
     if as_json:
         click.echo(json.dumps(current.to_json(), indent=2))
     else:
@@ -57,6 +58,8 @@ def status(operator: Operator, target: Target, watch: bool, as_json: bool, hot_k
             )
     if target.local is not None and (problem := target.local.describe_lost_directories()):
         click.echo(problem, err=True)
+    for detail in target.describe_lost_identities(topology):
+        click.echo(detail, err=True)
     if current.state == "fail":
         sys.exit(1)
 
@@ -71,10 +74,9 @@ def _show_group(operator: Operator, target: Target, as_json: bool) -> None:
         sys.exit(1)
 
 
-def _read_status(target: Target, hot_keys: bool) -> ClusterStatus:
-    with target.read(allow_standalone=True) as topology:
-        members = topology.members.values()
-        return gather_status(topology, find_hot_keys(members) if hot_keys else (), count_slow_commands(members))
+def _read_status(topology: Topology, hot_keys: bool) -> ClusterStatus:
+    members = topology.members.values()
+    return gather_status(topology, find_hot_keys(members) if hot_keys else (), count_slow_commands(members))
 
 
 def _watch(operator: Operator, target: Target, hot_keys: bool) -> None:
@@ -96,7 +98,8 @@ def _render_frame(target: Target, hot_keys: bool) -> RenderableType:
             target.local.reload()  # Its nodes may have been restarted.
         if target.has_sentinels:
             return render_group(target.read_group())
-        return render_status(_read_status(target, hot_keys))
+        with target.read(allow_standalone=True) as topology:
+            return render_status(_read_status(topology, hot_keys))
     except OperatorError as error:
         return Text(str(error), "bold red")
 
@@ -113,6 +116,7 @@ def check(operator: Operator, target: Target, with_data: bool) -> None:
         findings = check_cluster(topology)
         equal, differences = compare_replicas(topology) if with_data else (0, [])
     findings.found += (Finding(Kind.REPLICA_DIFFERS, difference) for difference in differences)
+    findings.found += (Finding(Kind.NOT_JOINED, detail) for detail in target.describe_lost_identities(topology))
     if target.local is not None and (problem := target.local.describe_lost_directories()):
         findings.found.append(Finding(Kind.DIRECTORY_LOST, problem))
     operator.console.print(render_findings(findings.group(target)), soft_wrap=True)

@@ -87,7 +87,7 @@ def _propose(operator: Operator, target: Target, shards: int, port: int | None) 
     else:
         show_plan(operator, Runner(_to_spec(target, plan), target.access, print).preview(AGREEMENT_TIMEOUT_S))
     if plan.leaving:
-        operator.console.print(f"  delete the nodes on {', '.join(map(str, plan.leaving))}")
+        operator.console.print(f"  remove the nodes on {', '.join(map(str, plan.leaving))}")
         if len(plan.staying) == 2:
             operator.console.print("  two nodes have no majority if one of them fails", style="yellow")
     return plan
@@ -109,4 +109,5 @@ def _carry_out(operator: Operator, target: Target, plan: ScalePlan, max_rate: in
     Runner(spec, target.access, operator.console.print).converge()
     with local.lock(), interrupts.deferred():
         for node in [node for node in local.nodes if node.port in plan.leaving]:
-            local.remove_node(node)
+            kept = local.remove_node(node)
+            operator.console.print(f"The files of node {node.port} are kept in {kept}", soft_wrap=True)

@@ -45,7 +45,7 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
     """
     args = [word.encode("utf-8", "surrogateescape") for word in command]
     database = target.database if database is None else database
-    with Session(target.running_seeds(), target.access, database=database) as session:
+    with Session(target.order_seeds(), target.access, database=database) as session:
         if where is not None:
             _call_nodes(operator, target, session, where, args)
             return
@@ -104,7 +104,7 @@ def open_command(operator: Operator, target: Target, resp3: bool, database: int 
     """
     interactive = both_are_terminals()
     with Session(
-        target.running_seeds(),
+        target.order_seeds(),
         target.access,
         database=target.database if database is None else database,
         resp=3 if resp3 else 2,

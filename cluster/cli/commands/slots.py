@@ -405,6 +405,13 @@ def fix(
             operator.console.print("no slot needs a repair")
             _require_serving(target, timeout_s=0)
             return
+        node = topology.members[repairs[0].owner]
+        if node.is_pyredis and len(topology.views) == 1 and any(repair.assign for repair in repairs):
+            raise OperatorError(
+                f"{node.address} knows no other node, so giving it slots could form a second cluster. If it has lost "
+                "its files, run `check` on another member. To form a cluster, use `create`. "
+                "To repair a cluster of one node, use CLUSTER ADDSLOTSRANGE."
+            )
         by_problem: dict[str, list[int]] = {}
         for repair in repairs:
             by_problem.setdefault(repair.problem, []).append(repair.slot)

@@ -131,7 +131,7 @@ def test_a_taken_gateway_port_is_not_blamed_on_the_node_ports(has_first_port: bo
 
 
 def test_a_remedy_for_a_remote_cluster_keeps_its_user_and_certificates(monkeypatch: pytest.MonkeyPatch) -> None:
-    with LocalCluster(1, 0, tls=True, password="other", users={"admin": ">secret ~* +@all"}) as cluster:
+    with LocalCluster(2, 0, tls=True, password="other", users={"admin": ">secret ~* +@all"}) as cluster:
         cluster.nodes[0].call("CLUSTER", "DELSLOTS", 7)
         fix = suggested(run("check", cluster.url_for("admin")), "fix")
         monkeypatch.setenv("PYREDIS_CLUSTER_PASSWORD", "secret")
