@@ -311,7 +311,10 @@ class SentinelRules(Rules):
 
     def check_full_sync(self, copy: Copy, before: Candidates) -> None:
         if copy.chosen_link is copy.data.replication.link:
-            return  # "An operator chooses with `REPLICAOF`".
+            # "An operator chooses with `REPLICAOF`". No Sentinel can select the old data any more.
+            for reports in self._asked.values():
+                reports[:] = [copy.report() if each.copy is copy else each for each in reports]
+            return
         source = copy
         for _ in self._copies:
             if link := source.data.replication.link:
