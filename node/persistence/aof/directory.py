@@ -32,6 +32,7 @@ class AofFiles:
     def __init__(self, config: Config) -> None:
         self._config = config
         self.manifest = Manifest()
+        self._is_manifest_synced = True
         self.synced_sizes: dict[FileEntry, int] = {}
         """The sizes that the inventory had at the last `read`."""
         self.has_own_data = False
@@ -147,9 +148,16 @@ class AofFiles:
         """Replace the manifest atomically and durably. After an OSError, a restart may find either one."""
         write_atomically(self.manifest_path, [manifest.text()], durable=False)
         old, self.manifest, self.has_own_data = self.manifest, manifest, True  # Its file names must not be used again.
-        sync_path(self.directory)
+        self._is_manifest_synced = False
+        self.sync_manifest()
         if manifest.files != old.files:
             inventory.save(self.manifest_path, manifest)
+
+    def sync_manifest(self) -> None:
+        """Make the manifest durable, unless it already is. Raises OSError."""
+        if not self._is_manifest_synced:
+            sync_path(self.directory)
+            self._is_manifest_synced = True
 
     def list_paths(self) -> list[PurePath]:
         """Return all files of this AOF, whatever the manifest says. That comes last."""

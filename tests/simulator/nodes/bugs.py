@@ -98,7 +98,11 @@ BUGS = {
         "persistence.aof.writer:AofWriter.begin_sync", "partial(HOST.sync_data, self._fd)", "int", _syncs_alone
     ),
     "unsynced-manifest": Bug(
-        "persistence.aof.directory:AofFiles.put", "sync_path(self.directory)", "return", _syncs_alone, "power-cut"
+        "persistence.aof.directory:AofFiles.put",
+        "self._is_manifest_synced = False",
+        "return",
+        _syncs_alone,
+        "power-cut",
     ),
     "torn-nodes-conf": Bug(
         "host.files:write_atomically", "HOST.sync_file(fd)", "durable and HOST.sync_file(fd)", _has_shards

@@ -13,6 +13,7 @@ from random import Random
 from select import select
 from threading import Event
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -653,3 +654,12 @@ def test_node_does_not_claim_the_files_of_a_node_with_a_similar_name(start: Star
         node.server.replication.set_aside.save(f"def-{offset}")
     assert paths < {*Path().rglob("*")}
     assert len(start().server.replication.set_aside.paths()) == 3
+
+
+def test_failed_sync_of_the_manifest_is_repeated(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, sync_path = start(), Mock(side_effect=[OSError(errno.EIO, "Input/output error"), None])
+    monkeypatch.setattr("pyredis_cluster.node.persistence.aof.directory.sync_path", sync_path)
+    node.error("BGREWRITEAOF")
+    for _ in range(3):
+        node.server.append_only.cron()
+    assert sync_path.call_count == 2
