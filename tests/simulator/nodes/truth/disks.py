@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import chain
 
 from ..machine.disk import File, OpenFile
@@ -10,6 +11,8 @@ from ..world import DATA_DIRECTORY, World
 from .contents import compare, describe_changes
 from .copies import Copy, Shard
 from .history import ROOT, Candidates, Version
+
+_ANNOTATIONS = re.compile(rb"(#.*\n)*")
 
 
 def _is_last_copy(version: Version, kept: list[Version], elected: list[Version]) -> bool:
@@ -68,7 +71,9 @@ class Disks:
         if aof.is_on and aof._writer is not None and not (aof.error or aof.unwritten_bytes):
             file = copy.process.describe(aof._writer._fd)
             assert isinstance(file, OpenFile) and isinstance(file.inode, File)
-            copy.promise.raise_to(copy.lowest, is_synced=len(file.inode.synced) == len(file.inode.data))
+            lacks_only_annotations = _ANNOTATIONS.fullmatch(file.inode.data, len(file.inode.synced)) is not None
+            is_synced = lacks_only_annotations and len(file.inode.synced) <= len(file.inode.data)
+            copy.promise.raise_to(copy.lowest, is_synced=is_synced)
 
     def on_acknowledged(self, copy: Copy, version: Version) -> None:
         config, aof = copy.data.config, copy.data.append_only
