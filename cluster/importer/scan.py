@@ -64,7 +64,8 @@ def ask_each(connection: AdminConnection, name: str, keys: Sequence[bytes]) -> l
 
 def dump_keys(connection: AdminConnection, keys: Sequence[bytes]) -> list[Dump | None]:
     """Return the dump of each key in the selected database, or None where it is missing."""
-    connection.pipeline([("CLIENT", "NO-EVICT", "ON")])  # Large replies must not evict keys. This needs @admin.
+    # Large replies must not evict keys. A user without @admin gets an error here, and can still read.
+    connection.pipeline([("CLIENT", "NO-EVICT", "ON")], CALL_TIMEOUT_MS)
     return [
         None if payload is None or expiry_ms == -2 else Dump(payload, None if expiry_ms == -1 else expiry_ms)
         for payload, expiry_ms in zip(

@@ -357,7 +357,9 @@ def test_replica_of_a_drained_primary_saves_only_a_last_copy(processes: Simulate
 def follow_remedy(node: ServerHandle, *options: str) -> None:
     """Run the command that `check` suggests for a shard without a leader."""
     if remedy := re.search("has no leader(?:(?! remedy )[^`])*`(.*?)`", run_tool(node, "check")):
-        print(remedy[0], run_tool(node, *remedy[1].split(), *options))
+        gone = re.search(r"Start ([\d.:]+)", remedy[0])  # The operator cannot start it.
+        command = remedy[1].replace("NODE", gone[1]) if gone else remedy[1]
+        print(remedy[0], run_tool(node, *command.split(), *options))
 
 
 @pytest.mark.parametrize("mode", ["async", "sync"])
