@@ -25,6 +25,7 @@ BAD_BIT = "bit is not an integer or out of range"
 BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 
 _CACHED_CALLS = 256
+_SINGLE_ARGUMENTS = 6
 _CACHED_MAX_ARGUMENTS = 24
 
 _OVERFLOWS = (b"wrap", b"sat", b"fail")
@@ -252,9 +253,10 @@ _parse_words_cached = lru_cache(_CACHED_CALLS)(_parse_words)
 def _parse_operations(client: Client, args: list[bytes]) -> tuple[list[_Operation], int]:
     """Return the operations, and the string length that their writes need, which is 0 if there are none.
 
-    Applications tend to apply the same few operations to many keys, so short lists are cached.
+    Applications tend to apply the same few operations to many keys, so short lists are cached. A single operation is
+    not, because it tends to address one of many counters and would miss the cache.
     """
-    parse = _parse_words_cached if len(args) <= _CACHED_MAX_ARGUMENTS else _parse_words
+    parse = _parse_words_cached if _SINGLE_ARGUMENTS < len(args) <= _CACHED_MAX_ARGUMENTS else _parse_words
     return parse(tuple(args[2:]), inf if client.flags & CLIENT_TRUSTED else client.config.proto_max_bulk_len)
 
 
