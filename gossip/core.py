@@ -235,7 +235,7 @@ class ClusterCore:
         if message.rumors or not self._is_quiescent or message.epoch > self.view.current_epoch:
             self._apply_updates(sender, message)
         if kind == _PING:
-            self.outbox.send(source, _PONG, (message.body[0], 0))
+            self.outbox.send(source, _PONG, (message.body[0], 0, sender.successor_epoch))
             if sender.suspected or sender.failed:
                 self.clock.is_dirty = True
                 self.detector.on_ping(sender)
@@ -243,6 +243,7 @@ class ClusterCore:
             is_routine = self.detector.on_pong(sender, message)
             if message.body[1]:
                 self.replay_protection.answer(message.body[1], source)
+            self.voter.successors.on_pong(sender, message)
             if self.membership.compare_digest(sender, message.digest) and is_routine and self._is_quiescent:
                 self._plan_tick()
             else:
@@ -429,6 +430,8 @@ class ClusterCore:
 
     def update_health(self) -> None:
         """Confirm this node if possible, and recompute `cluster_state`."""
+        if self.health.confirmed and self._may_have_lost_slots():
+            self.health.require_confirmation()
         may_vote = self.catalog.has_caught_up or not self.myself.is_learner
         if self.health.check_quorum() and may_vote and self._override_granted_epoch():
             self.confirm()
@@ -436,10 +439,15 @@ class ClusterCore:
         reason = leadership.recovery_reason() if leadership.is_recovering else leadership.halt_reason
         self.health.update_state(reason, has_caught_up=self.catalog.has_caught_up)
 
+    def _may_have_lost_slots(self) -> bool:
+        """Return whether this primary could acknowledge writes that an unannounced claim would undo."""
+        has_granted = self.voter.granted_epoch > self.myself.config_epoch
+        return has_granted and self.myself.is_primary and not self.election.pause.is_active
+
     def _override_granted_epoch(self) -> bool:
         """Take an epoch above `Voter.granted_epoch` if necessary, and return whether this node may be confirmed."""
-        has_granted = self.myself.is_primary and self.voter.granted_epoch > self.myself.config_epoch
-        if not has_granted or self.election.pause.is_active:
+        self.voter.successors.dismiss_if_all_have_given_up()
+        if not self._may_have_lost_slots():
             return True
         self.voter.on_confirmed()
         return not self.replication.is_handing_off() and self.config_epoch.renew_epoch()
@@ -472,7 +480,8 @@ class ClusterCore:
             durability=(registry.mode_epoch, registry.is_sync) if registry.mode_epoch else None,
             sync_sets=[*registry.sets.values()],
             promises={shard_id: epoch for shard_id, (epoch, _) in registry.promises.items()},
-            granted_epoch=max(self.voter.granted_epoch, self.handoff.offered_epoch()),
+            granted_epoch=max(self.voter.saved_offer_epoch, self.handoff.offered_epoch()),
+            successor_epochs=self.voter.successors.list_epochs(),
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
             removals=[*self.removals.entries.values()],
             catalog_vote=self.catalog.vote,

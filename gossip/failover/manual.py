@@ -110,8 +110,6 @@ class FailoverPause:
     def tick(self) -> None:
         if self._clock.now_ms >= self.deadline_ms():
             self.end()
-            if self._voter.granted_epoch > self._myself.config_epoch:
-                self._health.require_confirmation()  # The replica may have won without this node hearing of it.
 
     def on_start(self, sender: ClusterNode, message: Message) -> None:
         if not self._myself.is_primary or sender.primary_id != self._myself.id:
@@ -164,7 +162,7 @@ class FailoverPause:
         state = self._state
         if state is not None and (state.replica_id, state.nonce) == (sender.id, message.body[0]):
             if self.is_active:
-                self._voter.granted_epoch = 0
+                self._voter.successors.dismiss()
             self.end()
 
     def end(self) -> None:

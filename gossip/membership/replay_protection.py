@@ -140,7 +140,8 @@ class ReplayProtection:
         else:
             self._outbox.stats.dropped["unproved"] += 1
             if message.kind == Kind.PING:
-                self._outbox.send_bare(source, Kind.PONG, (message.body[0], self.challenge(message.sender).nonce))
+                body = message.body[0], self.challenge(message.sender).nonce, sender.successor_epoch
+                self._outbox.send_bare(source, Kind.PONG, body)
                 return False
         if pending is None or self._clock.now_ms - pending.asked_at_ms >= CHALLENGE_REPEAT_MS:
             challenge = self.challenge(message.sender)

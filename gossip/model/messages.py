@@ -85,7 +85,7 @@ KIND_NAMES = {kind: kind.name.lower().replace("_request", "_req").replace("_", "
 
 BODIES: dict[int, tuple[type, ...]] = {
     Kind.PING: (int, bytes),  # sequence, padding to the size of a PONG
-    Kind.PONG: (int, int),  # sequence, challenge or 0
+    Kind.PONG: (int, int, int),  # sequence, challenge or 0, the recipient's `successor_epoch`
     Kind.MEET: (int, str, bytes, bytes),  # nonce, the address that was dialled, the sender's record, padding
     Kind.MEET_PONG: (int, str, bytes, int),  # nonce, the address the MEET came from, the sender's record, challenge
     Kind.PING_REQ: (int, bytes),  # sequence, subject

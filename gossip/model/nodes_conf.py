@@ -3,7 +3,8 @@
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
 `witnesses`, `learners`, `zones`, `promotions`, `finalPositions` and `generations` (see `NodeRecord`), `offers` (see
 `slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
-`catalogVote`, `cededEpoch` (`Voter.granted_epoch`) and `wholeDatabases` (the epoch and bitmap of unsharded databases).
+`catalogVote`, `cededEpoch` (`Voter.saved_offer_epoch`), `successorEpochs` (see `SuccessorVotes`) and `wholeDatabases`
+(the epoch and bitmap of unsharded databases).
 `minProtocol` is the oldest protocol version that may start from this node's files.
 The last one, `checksum`, is the CRC-32 of everything before it.
 """
@@ -137,6 +138,7 @@ def render_optional_vars(
     sync_sets: list[SyncSet],
     promises: dict[str, int],
     granted_epoch: int,
+    successor_epochs: dict[str, int],
     unsharded_databases: tuple[int, int] | None,
     removals: list[Removal],
     catalog_vote: CatalogVote,
@@ -150,8 +152,9 @@ def render_optional_vars(
         text += f" durability {durability[0]}:{'sync' if durability[1] else 'async'}"
     if sync_sets:
         text += " inSyncSets " + ",".join(sync_set.pack().hex() for sync_set in sync_sets)
-    if promises:
-        text += " promises " + ",".join(f"{shard}:{promised}" for shard, promised in promises.items())
+    for name, epochs in ("promises", promises), ("successorEpochs", successor_epochs):
+        if epochs:
+            text += f" {name} " + ",".join(f"{subject}:{epoch}" for subject, epoch in epochs.items())
     if granted_epoch:
         text += f" cededEpoch {granted_epoch}"
     if unsharded_databases is not None:
@@ -227,6 +230,7 @@ class SavedState:
     current_epoch: int = 0
     last_vote_epoch: int = 0
     granted_epoch: int = 0
+    successor_epochs: dict[str, int] = field(default_factory=dict)
     offers: list[tuple[str, str, int]] = field(default_factory=list)
     durability: tuple[int, bool] | None = None
     """The epoch of the mode and whether it is sync, or None if the file has none."""
@@ -299,8 +303,9 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "insyncsets":
             state.sync_sets = [unpack_sync_set(bytes.fromhex(entry)) for entry in value.split(",")]
         elif name.lower() == "promises":
-            promises = (entry.split(":") for entry in value.split(","))
-            state.promises = {shard: int(promised) for shard, promised in promises}
+            state.promises = _read_numbers(value)
+        elif name.lower() == "successorepochs":
+            state.successor_epochs = _read_numbers(value)
         elif name.lower() == "wholedatabases":
             epoch, _, databases = value.partition(":")
             state.unsharded_databases = int(epoch), int(databases, 16)
@@ -318,11 +323,14 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
                 if node_id in state.records:
                     state.records[node_id] = replace(state.records[node_id], **{attribute: parse(text)})
         elif name.lower() == "versions":
-            pairs = (entry.split(":") for entry in value.split(","))
-            versions = {node_id: int(version) for node_id, version in pairs}
+            versions = _read_numbers(value)
         elif words[-2] != _CHECKSUM.strip() and _CHECKSUM_REMAINS.search(f"{name} {value}"):
             raise ValueError("the checksum itself is damaged")
     return versions
+
+
+def _read_numbers(text: str) -> dict[str, int]:
+    return {subject: int(number) for subject, number in (entry.split(":") for entry in text.split(","))}
 
 
 def _read_catalog_vote(text: str) -> CatalogVote:

@@ -31,6 +31,7 @@ from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.registry import Registry
 from .slot_handoff import SlotHandoff
+from .successor_votes import SuccessorVotes
 
 EPOCH_STEP = 2
 """Elections skip one epoch, which an unreachable node may have taken without a vote (TAKEOVER, SETSLOT, BUMPEPOCH)."""
@@ -57,11 +58,9 @@ class Voter:
         self._handoff = handoff
         self._is_standing = is_standing
         self._myself = view.myself
-        self.granted_epoch = saved.granted_epoch if saved is not None else 0
-        """An epoch under which another node may have taken this primary's slots without announcing it.
-
-        It is set by the vote for a manual failover, and after a restart also by an unfinished slot handoff.
-        """
+        self.saved_offer_epoch = saved.granted_epoch if saved is not None else 0
+        """The epoch of a slot handoff that was unfinished when this node last stopped."""
+        self.successors = SuccessorVotes(view, outbox, detector, saved.successor_epochs if saved is not None else {})
         self._restarted = restarted
         self._votes: dict[int, str] = {}
         self._floor = self._view.last_vote_epoch
@@ -74,7 +73,13 @@ class Voter:
         self._votes.clear()
         self._floor = self._view.last_vote_epoch = 0
         self._restarted = False
-        self.granted_epoch = 0
+        self.saved_offer_epoch = 0
+        self.successors.forget()
+
+    @property
+    def granted_epoch(self) -> int:
+        """An epoch under which another node may have taken this primary's slots without announcing it."""
+        return max(self.saved_offer_epoch, self.successors.open_epoch)
 
     def can_vote(self) -> bool:
         """Return whether this node is a voter and knows in which epochs it may have voted."""
@@ -162,9 +167,7 @@ class Voter:
         if has_resumed or not self._may_vote(sender, epoch, primary, manual=manual):
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, max(self._floor, primary.reserved_epoch), False))
             return
-        if primary is self._myself and active_pause:
-            self.granted_epoch = epoch
-            self._outbox.persist()
+        self.successors.record(primary, epoch)
         self.vote_for_replica(epoch, sender, primary)
         self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,), mode)
         self._outbox.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")

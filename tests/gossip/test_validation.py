@@ -43,7 +43,7 @@ def test_datagram_with_one_invalid_field_is_dropped() -> None:
     rumors = [1, [], [{}], [None], [1.0], [True], [[]], [RumorKind.FAIL, ID], [RumorKind.FAIL, ID, -1]]
     check_fields(
         lambda payload: decode(bytes([PROTOCOL_VERSION]) + ring.tag(payload, b"datagram") + payload, ring),
-        [Kind.PONG, ID, 5, 6, 1, 7, [1, 2, 2, 3, 0], [1, 0], [[RumorKind.FAIL, ID, 1]]],
+        [Kind.PONG, ID, 5, 6, 1, 7, [1, 2, 2, 3, 0], [1, 0, 0], [[RumorKind.FAIL, ID, 1]]],
         {
             0: [-1],
             1: [ID[1:]],

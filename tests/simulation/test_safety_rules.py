@@ -756,7 +756,67 @@ def test_winner_of_a_takeover_restarts_before_the_loser_has_synced(stage: Stage)
 def test_replaced_primary_is_answered_but_gets_no_updates(stage: Stage) -> None:
     a, b, c = stage.nodes
     stage.isolate(a)
-    stage.wait_for(lambda: is_primary(b) or is_primary(c))
+    stage.force_failover(b, "TAKEOVER")  # After an election, the voters would also report their votes.
+    stage.wait_for(lambda: c.core.my_primary().id == b.core.myself.id)
+    stage.sleep(0.5)
     stage.heal()
     stage.censor([b, c], [a])
     stage.sleep(2)
+
+
+def in_successor_votes(method: str, old: str, new: str) -> Edit:
+    return in_core(f"ownership.successor_votes:SuccessorVotes.{method}", old, new)
+
+
+REPORTED_VOTES = {"reporting votes to the primary": in_successor_votes("on_pong", "message.body[2]", "0")}
+SAVED_VOTES = {"saving those votes": in_successor_votes("__init__", "saved.get(node.id, 0)", "0")}
+
+
+def elect_unannounced(stage: Stage) -> list[Node]:
+    """Let b replace the isolated a, and kill b before any node has heard of that. Return a, b and three witnesses."""
+    stage.add_witnesses(3, at=stage.nodes[0])
+    a, b, *witnesses = stage.nodes
+    stage.isolate(a)
+    stage.censor([b], witnesses, [RumorKind.RECORD])
+    stage.wait_for(lambda: is_primary(b))
+    stage.sleep(0.01)
+    stage.kill(b)
+    stage.heal()
+    return stage.nodes
+
+
+@history(REPORTED_VOTES, shards=1, is_sync=False)
+def test_winner_of_an_unannounced_election_returns_late(stage: Stage) -> None:
+    a, *_ = elect_unannounced(stage)
+    stage.wait_for(lambda: a.core.health.ok)
+    stage.sleep(2)
+
+
+@history(SAVED_VOTES, shards=1, is_sync=False)
+def test_voters_restart_after_an_unannounced_election(stage: Stage) -> None:
+    a, _, *witnesses = elect_unannounced(stage)
+    stage.kill(a, *witnesses)
+    stage.start(a, *witnesses)
+    stage.wait_for(lambda: a.is_ready and a.core.health.ok)
+    stage.sleep(2)
+
+
+@trio(REPORTED_VOTES, is_sync=False)
+def test_primary_is_replaced_while_its_own_probes_are_answered(stage: Stage) -> None:
+    a, b, c = stage.nodes
+    stage.censor([b, c], [a])
+    stage.drop(Kind.PING, [b, c], [a])
+    stage.drop(Kind.AUTH_REQUEST, [b, c], [a])
+    stage.wait_for(lambda: is_primary(b) or is_primary(c))
+    stage.sleep(2)
+
+
+@history({}, shards=1, is_sync=False)
+def test_half_of_the_voters_keep_serving_after_an_election_that_cannot_be_won(stage: Stage) -> None:
+    stage.add_witnesses(4, at=stage.nodes[0])
+    a, b, _, *others = stage.nodes
+    stage.kill(*others)
+    stage.force_failover(b)
+    stage.wait_for(lambda: not a.core.health.ok)
+    stage.wait_for(lambda: a.core.health.ok)
+    assert is_primary(a)

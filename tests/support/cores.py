@@ -147,7 +147,7 @@ class Bench:
         self.core.take_effects()
         self.core.detector.probe(node)
         (ping,) = self.sent(Kind.PING)
-        self.receive(number, Kind.PONG, ping.message.body[0], 0)
+        self.receive(number, Kind.PONG, ping.message.body[0], 0, 0)
         self.core.take_effects()
 
 

@@ -32,7 +32,7 @@ INSERTIONS = {
     "gossip/core.py": {
         "protocol=PROTOCOL_VERSION": ', extras=("rack " + myself.id[:4],)',
         "Kind.BUSY: self.detector.on_busy,": "Kind.HINT: lambda *_: None, Kind.GREETING: lambda *_: None,",
-        "self.outbox.send(source, _PONG, (message.body[0], 0))": f"""
+        "self.outbox.send(source, _PONG, (message.body[0], 0, sender.successor_epoch))": f"""
             self.outbox.send(source, Kind.HINT, ("hint",))
             if self.health.common_protocol() >= {NEXT_VERSION}:
                 self.outbox.send(source, Kind.GREETING, ())""",

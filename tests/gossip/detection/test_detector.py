@@ -45,7 +45,7 @@ def test_refusal_of_anything_but_an_open_probe_only_causes_a_probe(quoted: str) 
     for name, node_id in {"an overtaken probe": B, "an answered probe": B, "another member's probe": C}.items():
         detector.probe(bench.core.nodes[node_id])
         probes[name] = detector.last_probe
-    bench.receive(2, Kind.PONG, probes["an answered probe"], 0)
+    bench.receive(2, Kind.PONG, probes["an answered probe"], 0, 0)
     bench.now_ms += 1
     bench.core.advance(bench.now_ms)
     detector.probe(bench.core.nodes[B])
@@ -164,8 +164,8 @@ def test_pong_without_a_matching_probe_is_ignored() -> None:
     node = bench.core.nodes[B]
     bench.core.detector.probe(node)
     (ping,) = bench.sent(Kind.PING)
-    bench.receive(3, Kind.PONG, ping.message.body[0], "10.0.0.1")
-    bench.receive(2, Kind.PONG, ping.message.body[0] + 1, "10.0.0.1")
+    bench.receive(3, Kind.PONG, ping.message.body[0], "10.0.0.1", 0)
+    bench.receive(2, Kind.PONG, ping.message.body[0] + 1, "10.0.0.1", 0)
     assert node.unanswered_since_ms != NEVER
 
 

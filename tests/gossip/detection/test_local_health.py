@@ -116,5 +116,5 @@ def test_node_with_a_quorum_reports_silent_members() -> None:
             if message.kind == Kind.REPORT:
                 reported.add(message.body[0].hex())
             elif message.kind == Kind.PING and send.address not in (address(2), address(3)):  # type: ignore[attr-defined]
-                bench.receive(int(send.address[0].rpartition(".")[2]), Kind.PONG, message.body[0], 0)  # type: ignore[attr-defined]
+                bench.receive(int(send.address[0].rpartition(".")[2]), Kind.PONG, message.body[0], 0, 0)  # type: ignore[attr-defined]
     assert reported == {B, C}

@@ -134,7 +134,7 @@ def test_replies_to_earlier_probes_do_not_confirm_a_node() -> None:
     bench.core.detector.probe(bench.core.nodes[SOURCE.id])
     (ping,) = bench.sent(Kind.PING)
     bench.now_ms += 5000
-    bench.receive(2, Kind.PONG, ping.message.body[0], 0)
+    bench.receive(2, Kind.PONG, ping.message.body[0], 0, 0)
     bench.effects()
     assert not bench.core.health.confirmed
     bench.hear_from(2)

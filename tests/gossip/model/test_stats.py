@@ -99,7 +99,7 @@ def test_refuted_suspicion_is_counted() -> None:
     bench.core.on_refused(("10.0.0.2", 17000), ping.message.probe, bench.now_ms)
     assert node.suspected_at_ms == bench.now_ms
     bench.now_ms += 3
-    bench.receive(2, Kind.PONG, ping.message.body[0], "10.0.0.1")
+    bench.receive(2, Kind.PONG, ping.message.body[0], "10.0.0.1", 0)
     stats = bench.core.stats
     assert (stats.suspicions, stats.suspicions_refuted) == (1, 1)
     assert (node.suspected_at_ms, node.rtt_max_ms, stats.round_trips.count) == (NEVER, 3.0, 2)

@@ -63,7 +63,9 @@ def test_primary_with_data_serves_without_silent_replica() -> None:
     assert bench.core.health.ok
 
 
-@pytest.mark.parametrize(("kind", "body"), [(Kind.PONG, (1, 77)), (Kind.CHALLENGE, (77, False)), (Kind.PROOF, (77,))])
+@pytest.mark.parametrize(
+    ("kind", "body"), [(Kind.PONG, (1, 77, 0)), (Kind.CHALLENGE, (77, False)), (Kind.PROOF, (77,))]
+)
 def test_bare_datagram_does_not_report_an_offset(kind: Kind, body: tuple[int, ...]) -> None:
     bench = restart_primary(0)
     bench.receive(2, kind, *body, flags=None)
