@@ -130,7 +130,8 @@ class Copy:
         depth: The number of commands in progress. Only the content between two commands is a version.
         term: Under which it takes itself for the leader, or None.
         has_followed: Whether it has been in sync with a primary of its shard.
-        reports: The latest one that it has received from each node.
+        reports: The latest one that it has received from each node, by node ID.
+        failed_ids: The nodes that it had marked as failed when it was last a replica, until it leads.
         last_writes: The version that each client's last write has made.
         deposed_s: When another copy took over while this one was still serving.
         has_handed_over: Whether it has agreed to that, and so must not acknowledge any more writes.
@@ -161,7 +162,8 @@ class Copy:
         self.ceded_slots: set[int] = set()
         self.proposal: SyncSet | None = None
         self.chosen_link: PrimaryLink | None = None
-        self.reports: dict[Node, Report] = {}
+        self.reports: dict[str, Report | None] = {}
+        self.failed_ids: set[str] = set()
         self.last_writes: dict[Client, Version] = {}
         self._replies: dict[Client, deque[Reply]] = {}
 

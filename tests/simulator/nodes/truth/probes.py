@@ -132,7 +132,7 @@ class Probes:
 
     def _receive(self, copy: Copy, original: Original, core: ClusterCore, message: Message, *args: Any) -> None:
         self._observe_before(copy, original, core, message, *args)
-        report = self._reports.get((message.sender, message.boot, message.sequence))
         sender = core.nodes.get(message.sender)
-        if report and sender and sender.copy is message.copy:  # The datagram was not dropped or overtaken.
-            copy.reports[report.copy.node] = report
+        if message.copy and sender and sender.copy is message.copy:  # The datagram was not dropped or overtaken.
+            # A node that is still starting has no report, but its datagram replaces that of its previous process.
+            copy.reports[sender.id] = self._reports.get((message.sender, message.boot, message.sequence))

@@ -179,16 +179,18 @@ class ClusterRules(Rules):
             return
         members = {copy: core.nodes.get(copy.data.cluster.my_id) for copy in shard.members.values()}
         others = {copy: known for copy, known in members.items() if known is not None and copy is not winner}
-        reports = [winner.reports[copy.node] for copy in others if copy.node in winner.reports]
+        reports = [each for known in others.values() if (each := winner.reports.get(known.id))]
         # An intact replica has reached its primary's "config epoch, which covers imported slots".
         imports = [each for slot, each in shard.imports.items() if winner.answers_for(slot) and each in shard.history]
         is_intact = _is_intact(winner, version, shard, reports) and all(map(version.includes, imports))
         failed_at_ms = known.failed_at_ms if (known := others.get(old)) and known.failed else -inf
         for copy, known in others.items():
-            report = winner.reports.get(copy.node)
-            if copy is old and old.term is not None and not known.failed:
+            report = winner.reports.get(known.id)
+            # After a switch to sync mode, a node can return between the election and the winner's first set.
+            has_failed = known.failed or known.id in winner.failed_ids
+            if copy is old and old.term is not None and not has_failed:
                 yield Claim(old, [shard.history.head], PLANNED)
-            if report and report.can_lead and not known.failed:
+            if report and report.can_lead and not has_failed:
                 yield Claim(copy, report.candidates, LATEST)
             is_unheard = known.copy_at_ms < failed_at_ms and known.primary_id == old.data.cluster.my_id
             if is_unheard and not known.failed and core.now_ms < failed_at_ms + REPORT_WAIT_MS:

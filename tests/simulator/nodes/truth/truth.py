@@ -31,6 +31,12 @@ class _Takeover(NamedTuple):
     acknowledged: Version
 
 
+def _has_saved_claims(ended: Copy, restarted: Copy) -> bool:
+    if not ended.data.config.cluster_enabled:
+        return False
+    return ended.data.cluster.core.myself.config_epoch == restarted.data.cluster.core.myself.config_epoch
+
+
 class Truth:
     """The ground truth of a run. Create it before the nodes start.
 
@@ -75,6 +81,8 @@ class Truth:
         self._join(copy, shard)
         self._identify(copy)
         if previous is not None:
+            if shard.leader is previous and previous.term and _has_saved_claims(previous, copy):
+                self._observe_claims(previous)  # It may have ended while it was saving a new claim.
             self._disks.check_loaded(copy, previous)
         for takeover, claim in self._unread_disks.pop(node, ()):
             self._check_claim(takeover, claim._replace(candidates=copy.candidates))
@@ -239,6 +247,8 @@ class Truth:
             copy.has_been_replica, copy.has_handed_over = True, False
             if data.replication.link_up:
                 copy.has_followed, copy.chosen_link = True, None
+            if data.config.cluster_enabled:
+                copy.failed_ids = {*data.cluster.core.failed}
         if (term := self.rules.find_term(copy) if copy.is_primary else None) != copy.term:
             copy.term = term
             if term is not None and (term >= shard.term or not shard.has_leader):
@@ -247,14 +257,22 @@ class Truth:
                 copy.deposed_s = min(copy.deposed_s, self._scheduler.now_s)
         if shard.leader is copy and term is not None and data.config.cluster_enabled:
             shard.sync_set = data.cluster.core.leadership.chosen or shard.sync_set
-            for slot, source in self._keys.take_slots(copy):
-                assert source.leader is not None
-                self._observe_replies(source.leader)
-                self._keys.check(slot, copy)
-                if is_atomic := source.leader.data.migrations.is_handing_off:
-                    source.leader.ceded_slots.add(slot)
-                shard.imports[slot] = shard.history.head
-                self._disks.on_handoff(slot, source.leader, copy, is_atomic=is_atomic)
+            self._observe_claims(copy)
+
+    def _observe_claims(self, leader: Copy) -> None:
+        """Check the slots that a leader has taken from other shards."""
+        head = leader.shard.history.head
+        for slot, source in self._keys.take_slots(leader):
+            assert source.leader is not None
+            self._observe_replies(source.leader)
+            self._keys.check(slot, leader)
+            if is_atomic := source.leader.data.migrations.is_handing_off:
+                source.leader.ceded_slots.add(slot)
+                # The source has acknowledged the writes that these moves have brought, or still will.
+                moves = (each for each in head.ancestors() if any(key.slot == slot for key in each.changes))
+                next(moves, ROOT).acknowledge()
+            leader.shard.imports[slot] = head
+            self._disks.on_handoff(slot, source.leader, leader, is_atomic=is_atomic)
 
     def on_proposed(self, copy: Copy, sync_set: SyncSet) -> None:
         copy.proposal, copy.shard.proposals[copy, sync_set] = sync_set, None
@@ -279,6 +297,7 @@ class Truth:
             old.deposed_s = self._scheduler.now_s
             old.has_handed_over = any(claim.is_handover for claim in claims)
         shard.leader, copy.deposed_s, copy.has_handed_over = copy, inf, False
+        copy.failed_ids = set()
         if self.rules.may_drop_tail(copy):
             shard.elected.append(version)
         if version is not history.head:
