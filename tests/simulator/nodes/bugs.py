@@ -108,6 +108,13 @@ BUGS = {
         "host.files:write_atomically", "HOST.sync_file(fd)", "durable and HOST.sync_file(fd)", _has_shards
     ),
     "unsaved-vote": Bug("cluster.driver:CoreDriver._persist", "effect.durable", "False", _has_shards),
+    "unreported-vote": Bug(
+        "gossip.ownership.successor_votes:SuccessorVotes.on_pong",
+        "message.body[2]",
+        "0",
+        lambda settings: settings.is_cluster and settings.replicas and not settings.is_sync,
+        "unannounced-winner",
+    ),
     "stale-aof": Bug(
         "server.startup:Loader._compare_files",
         "both.find_latest()",

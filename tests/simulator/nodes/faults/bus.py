@@ -110,6 +110,24 @@ def uninformed_return(run: Injection) -> Steps:
         yield
 
 
+@fault(2, applies=lambda settings: settings.is_cluster and settings.replicas)
+def unannounced_winner(run: Injection) -> Steps:
+    """Lose the winner of an election before it has announced that, and let the old primary return first."""
+    world, primary = run.world, run.choose(run.world.list_primaries())
+    replicas = [node for shard in world.list_shards() if primary in shard for node in shard if node is not primary]
+    with ExitStack() as absence:
+        with ExitStack() as election:
+            mute = between(replicas, world.data_nodes, drop_kinds([Kind.GOSSIP]))
+            election.enter_context(world.network.filter_datagrams(mute))
+            take_down(run, primary, election)
+            world.timeline.wait_for_line("election won", 3 * world.settings.timeout_ms / 1000)
+            winners = [node for node in replicas if node.is_ready and node.core.myself.is_primary]
+            take_down(run, run.choose(winners), absence)
+        run.sleep_up_to(1.5)
+        run.load.burst()
+        yield
+
+
 class _MessageCounter(Waitable):
     """Collects the senders and recipients of the datagrams that are not routine."""
 
