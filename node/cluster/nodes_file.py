@@ -10,7 +10,7 @@ from contextlib import suppress
 from pyredis_cluster.gossip.model.errors import CorruptedConfig, NewerConfig
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
-from ..host.files import TrackedPath, write_atomically
+from ..host.files import TrackedPath, is_open_at, write_atomically
 from ..host.system import HOST
 from ..networking.listeners import ListenError
 
@@ -40,11 +40,14 @@ class NodesFile:
         self._path = TrackedPath(path)
         lock_path = f"{self._path.locate()}.lock"
         try:
+            self._new_lock_path = None if HOST.exists(lock_path) else lock_path
             self._lock = HOST.open(lock_path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644)
         except OSError as error:
             raise NodesFileError(f"Can't open {lock_path} in order to acquire a lock: {error.strerror}") from None
         try:
             HOST.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not is_open_at(self._lock, lock_path):  # Its owner has just deleted it. See `close`.
+                raise BlockingIOError
         except OSError:
             HOST.close(self._lock)
             raise NodesFileError(
@@ -95,7 +98,14 @@ class NodesFile:
                 # Zeros would take no space on a compressing file system.
                 HOST.write(self._lock, HOST.random_bytes(size_bytes - reserved_bytes))
 
+    def keep_lock(self) -> None:
+        """Leave the lock file in place, now that the node has started."""
+        self._new_lock_path = None
+
     def close(self) -> None:
-        """Release the lock."""
+        """Release the lock. If the start has failed, delete the lock file unless it existed before."""
+        if self._new_lock_path is not None:
+            with suppress(OSError):
+                HOST.unlink(self._new_lock_path)
         for fd in (*self._spare_fds, self._lock):
             HOST.close(fd)

@@ -33,6 +33,13 @@ class TrackedPath:
         return self._absolute
 
 
+def is_open_at(fd: int, path: str) -> bool:
+    """Return whether `path` is known to be the name of an open file."""
+    with contextlib.suppress(OSError):
+        return os.path.samestat(HOST.stat(fd), HOST.stat(path))
+    return False
+
+
 def list_matching(directory: PurePath, pattern: str) -> list[PurePath]:
     """Return the entries whose whole name matches a regular expression, sorted.
 

@@ -375,14 +375,14 @@ class Server(KeyspaceHooks, ABC):
             ListenError: If a port cannot be opened.
             LoadError: If the dataset cannot be loaded.
         """
-        for prepare in self.before_serving:
-            prepare()
-        self.listeners.open()
-        port = self.config.port or self.config.tls_port
-        log.info("Running in %s mode on port %d, PID: %d", self.config.mode, port, HOST.getpid())
-        log.info(describe_extension())
-        log.info("Server initialized")
         try:
+            for prepare in self.before_serving:
+                prepare()
+            self.listeners.open()
+            port = self.config.port or self.config.tls_port
+            log.info("Running in %s mode on port %d, PID: %d", self.config.mode, port, HOST.getpid())
+            log.info(describe_extension())
+            log.info("Server initialized")
             with self._serving:
                 async with trio.open_nursery() as nursery:
                     for loop in (self.reactor.run, self._run_cron):

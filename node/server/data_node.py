@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack, closing
 from dataclasses import replace
 
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
@@ -23,7 +24,7 @@ from ..cluster.fence import Fence
 from ..cluster.gateway.gateway import Gateway
 from ..cluster.local_data import LocalData
 from ..cluster.migration.migrations import Migrations
-from ..cluster.nodes_file import NodesFile, NodesFileError
+from ..cluster.nodes_file import NodesFile
 from ..cluster.routing import ClusterRouter
 from ..cluster.secret import BusSecret
 from ..cluster.shard_links import ShardLinks
@@ -185,6 +186,7 @@ class DataNode(Server):
         )
         self.migrate_links = MigrateLinks(self.connector)
         self.before_serving.append(self.loader.prepare)
+        self._after_load = [rdb.lock.keep, aof.files.lock.keep]
         self.cron += [self.replication.cron, aof.cron, rdb.cron, self.migrate_links.drop_idle]
         self.at_exit += [
             aof.close,
@@ -301,17 +303,17 @@ class DataNode(Server):
         """Create the cluster core and its connections to the other members. Raises ListenError."""
         config, reactor = self.config, self.reactor
         self.bus_secret = secret = BusSecret(config)
-        sockets = bind_sockets(config, secret)  # First, so that a port in use leaves no lock file.
-        try:
-            file = NodesFile(config.cluster_config_file)
+        with ExitStack() as on_error:
+            sockets = on_error.enter_context(closing(bind_sockets(config, secret)))
+            file = on_error.enter_context(closing(NodesFile(config.cluster_config_file)))
             saved = file.load()
-        except NodesFileError:
-            sockets.close()
-            raise
-        if saved is not None and not self.config.cluster_allow_data_loss:
-            store.require(saved.catalog_vote.stamp)
-        record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
-        driver = CoreDriver(create_core(self.context, record, saved=saved, data=data), file, reactor, self.scripting)
+            if saved is not None and not self.config.cluster_allow_data_loss:
+                store.require(saved.catalog_vote.stamp)
+            record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
+            core = create_core(self.context, record, saved=saved, data=data)
+            on_error.pop_all()
+        self._after_load.append(file.keep_lock)
+        driver = CoreDriver(core, file, reactor, self.scripting)
         follow_config(driver, config, sockets.port)
         streams = BusStreams(driver, config, secret=secret, sockets=sockets, tls=self.tls)
         self._bus = Bus(
@@ -524,6 +526,8 @@ class DataNode(Server):
         self.heap.purge()  # Decoding a large collection takes several times its final size.
         self.append_only.open()
         self.on_data_loaded()
+        for hook in self._after_load:
+            hook()
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()
