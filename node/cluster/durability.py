@@ -247,6 +247,24 @@ class Durability:
                     "node again."
                 ) from error
 
+    def set_aside_before_reset(self) -> None:
+        """Save a replica's keys, which a reset drops, unless another node is known to have them.
+
+        Raises:
+            CommandError: If the save fails.
+        """
+        # 1. Only replica B has a write, because its primary is down. 2. B is removed and reset. 3. The write is gone.
+        copies = self._core.copies
+        if self._core.myself.is_primary or copies.is_released() or (self.replication.link_up and copies.is_redundant()):
+            return
+        try:
+            self.set_data_aside()
+        except OSError as error:
+            raise CommandError(
+                f"This replica may have the last copy of some writes, and its data cannot be set aside: {error}. "
+                "Repair its disk and repeat the reset, or stop the node."
+            ) from None
+
     def set_data_aside(self) -> None:
         """Save any keys in a file of their own, or raise OSError."""
         self._set_aside.save(self._label_copy())

@@ -172,6 +172,7 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     hard, has_keys = mode == b"hard", _has_keys(client)
     with cluster.driver.changing() as core:
         admin.require_spare_replica(core)
+        cluster.durability.set_aside_before_reset()
         admin.reset(core, hard=hard, has_keys=has_keys, now_ms=cluster.driver.now_ms())
     if server.append_only.is_on:
         server.append_only.sync()  # After a power cut, the node would claim the slots of its old keys, and serve them.
