@@ -180,7 +180,7 @@ def forget_node(
     Its replicas move to other primaries. The node is reset if it is reachable. Members that are down learn of the
     removal when they return. With `will_rejoin`, it gets a new ID and loses its connections, so that another process
     that is about to remove it too cannot hit it in its next role. With `will_stop`, the caller stops the node, so it
-    is not reset: a reset would empty a replica's data files.
+    is not reset and keeps all of its files.
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
@@ -296,18 +296,27 @@ def _list_shard_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
 
 def _keep_copy_on_disk(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
     """Make sure that the keys on a replica's disk are on another one too, or yield the loss."""
-    member, primary = topology.members.get(leaving.node_id), topology.members.get(leaving.primary_id or "")
-    if primary is None or not primary.key_count or (member is not None and not member.has_persistence):
+    member, shard = topology.members.get(leaving.node_id), topology.shard_of(leaving.primary_id or "")
+    if not any(each.key_count for each in shard) or (member is not None and not member.has_persistence):
         return
-    shard = [primary, *topology.replicas_of(primary.node_id)]
-    keepers = [each for each in shard if each is not member and each.has_persistence and each.link_up]
-    if any(each.info["aof_enabled"] == "1" and each.copy.is_healthy for each in keepers):
+    # The files of a node that does not respond do not count, because they may have been deleted.
+    others = [each for each in shard if each is not member]
+    current = [each for each in others if each.link_up or (member and not member.copy.is_better_than(each.copy))]
+    keepers = [each for each in current if each.has_persistence]
+    if any(map(_has_working_aof, keepers)):
         return
     if keepers and _take_snapshot(keepers[0]):
         return
     if keepers or member is not None:  # Otherwise nothing shows that the shard has ever had a data file.
         doubt = f"{leaving.address or leaving.node_id} may have its shard's only copy on disk"
-        yield Loss(Risk.DATA, doubt, f"Run SAVE on {primary.address} first")
+        yield Loss(
+            Risk.DATA, doubt, f"Run SAVE on {current[0].address} first" if current else "Restore the shard first"
+        )
+
+
+def _has_working_aof(member: Member) -> bool:
+    is_complete = member.info["aof_enabled"] == "1" and member.info["aof_initial_rewrite_pending"] == "0"
+    return is_complete and member.copy.is_healthy
 
 
 def _take_snapshot(member: Member) -> bool:

@@ -51,7 +51,8 @@ class LocalData(LocalReplication):
         return bool(self._context.config.appendonly or self._context.config.save)
 
     def has_disk_error(self) -> bool:
-        return self._replication.append_only.error is not None or self._replication.persistence.rejects_writes
+        aof = self._replication.append_only
+        return aof.error is not None or aof.was_deleted or self._replication.persistence.rejects_writes
 
     def has_partial_transaction(self) -> bool:
         return self._journal.has_partial_transaction

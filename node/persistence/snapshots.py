@@ -112,6 +112,7 @@ class Persistence:
         self._dirty_at_fork = self._slots_at_fork = 0
         self._is_file_obsolete = False
         """Whether a full sync has replaced the dataset since the RDB file was written."""
+        self._expects_file = self.has_file
         self._saved_slots = ALL_SLOTS if self.has_file else 0
         """In a cluster, the slots that may have keys in the RDB file, or in the one that a child is writing."""
         self._had_save_points = False
@@ -132,6 +133,7 @@ class Persistence:
             self.lock.acquire(self.rdb_path)
 
     def _on_file_change(self) -> None:
+        self._expects_file = self.has_file
         self._saved_slots |= ALL_SLOTS if self.has_file else 0
         try:
             self.claim()
@@ -231,7 +233,7 @@ class Persistence:
 
     def _record_success(self, dirty: int, slots: int) -> None:
         self._saved_dirty, self._saved_slots = dirty, slots
-        self._is_file_obsolete = False
+        self._is_file_obsolete, self._expects_file = False, True
         self.last_save = self._clock.instant()
         self.consecutive_failures = 0
         self._update_admission_check()
@@ -466,6 +468,7 @@ class Persistence:
         may_try = not self.consecutive_failures or now_ms - self._last_try_ms > BGSAVE_RETRY_DELAY_MS
         if not may_try:
             return
+        self._schedule_if_deleted()
         for seconds, changes in self._config.save:
             if self.changes >= changes and now_ms - self.last_save.monotonic_ms > seconds * 1000:
                 log.info("%d changes in %d seconds. Saving...", changes, seconds)
@@ -475,6 +478,13 @@ class Persistence:
             with contextlib.suppress(OSError):  # `bgsave` logs the failure, and a later call retries.
                 self.bgsave()
                 self.scheduled = False
+
+    def _schedule_if_deleted(self) -> None:
+        """Replace a deleted RDB file that a restart would need. Without writes, no save point would."""
+        with contextlib.suppress(OSError):
+            if self._expects_file and self._config.save and not self._config.appendonly and not self.has_file:
+                log.warning("%s has been deleted. Saving it again.", self.rdb_path)
+                self._expects_file, self.scheduled = False, True
 
     # -- INFO
 

@@ -228,6 +228,7 @@ class Shutdown:
 
     def _save(self, options: ShutdownOptions) -> bool:
         is_aof_complete = True
+        self.append_only.rebuild_if_deleted()
         if self.append_only.is_waiting and (self.append_only.rewriting.active or not self.context.state.is_replica):
             # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")

@@ -24,7 +24,7 @@ from ...execution.command import CHECK_ANY, CHECK_WRITE, Command
 from ...execution.connection import close_unanswered
 from ...execution.context import NodeContext
 from ...execution.observability.latency import LatencyMonitor
-from ...host.files import sync_path, write_snapshot_file
+from ...host.files import TrackedPath, sync_path, write_snapshot_file
 from ...host.internal_errors import panic
 from ...host.system import HOST
 from ...networking.reactor import Reactor
@@ -50,9 +50,7 @@ POSTPONED_MAX_MS: Final = 2000
 LOG_INTERVAL_MS: Final = 30_000
 """The interval between log messages about a persistent error."""
 
-_REBUILDING = CommandError(
-    "The append-only file is being rebuilt after a full sync. Writes resume when the rewrite ends", "TRYAGAIN"
-)
+_REBUILDING = CommandError("The append-only file is being rebuilt. Writes resume when the rewrite ends", "TRYAGAIN")
 
 
 class BacklogOwner(Protocol):
@@ -118,11 +116,15 @@ class AppendOnlyFile:
         """An artificial delay before each write (DEBUG AOF-FLUSH-SLEEP)."""
         self.error: OSError | None = None
         """The current write error, if any."""
+        self.was_deleted = False
+        """Whether a file was deleted while the AOF was on, and no rewrite has replaced it yet."""
         self.delayed_fsyncs = 0
         self.files = AofFiles(self._config)
         self.rewriting = AofRewriter(self)
         self._disk = Disk()
         self._writer: AofWriter | None = None
+        self._directory: TrackedPath | None = None
+        """Where the writer's file is. CONFIG SET dir does not move it."""
         self._file_number = 0
         """The number of the writer's file. After a failed `next_file`, the manifest lists a later one."""
         self._next_sync_ms = self._postponed_since_ms = self._logged_ms = 0
@@ -168,6 +170,7 @@ class AppendOnlyFile:
     def _write_to(self, path: PurePath, number: int, *, is_new: bool = False) -> None:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
         header = self.files.encode_id(b"%d.incr" % number) + self._select_header()
+        self._directory = TrackedPath(self.files.directory)
         writer = AofWriter(self, self._disk, path, header=header, is_new=is_new)
         if self._writer is None:
             self.reactor.commit_barrier.append(self.flush)
@@ -229,7 +232,7 @@ class AppendOnlyFile:
     def on_rewrite_finished(self) -> None:
         """Record that a rewrite has finished, so the files now contain the dataset."""
         if self.is_waiting:
-            self.state = _TRANSITIONS.move(self.state, State.ON)
+            self.state, self.was_deleted = _TRANSITIONS.move(self.state, State.ON), False
             self.on_synced(self._writer.synced_size if self._writer else 0)
             self.context.admission.remove(Admission.AOF_REBUILD)
             self.blocking.check_conditions()
@@ -393,7 +396,7 @@ class AppendOnlyFile:
         self.sync()
         self.rewriting.abandon()
         self.discard()
-        self.state = _TRANSITIONS.move(self.state, State.OFF)
+        self.state, self.was_deleted = _TRANSITIONS.move(self.state, State.OFF), False
         self.context.admission.remove(Admission.AOF_REBUILD)
 
     def discard(self) -> None:
@@ -408,13 +411,30 @@ class AppendOnlyFile:
             self.blocking.check_conditions()
 
     def data_replaced(self) -> None:
-        """Rebuild the AOF after a full sync. The files contain the old dataset until the rewrite finishes."""
+        """Rebuild the AOF, as after a full sync. The files lack the dataset until the rewrite finishes."""
         if self._config.appendonly:
             self.rewriting.abandon()
             self.discard()
             self.state = _TRANSITIONS.move(self.state, State.FIRST_REWRITE)
             self.context.admission.add(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
+
+    def has_missing_file(self) -> bool:
+        """Return whether the AOF is on, but lacks a file that a restart would need. Writes would still succeed."""
+        if self.is_on and self._directory is not None:
+            directory = self._directory.locate()
+            names = [self.files.manifest_path.name, *(entry.name for entry in self.files.manifest.files)]
+            with suppress(OSError):
+                return not all(HOST.exists(directory / name) for name in names)
+        return False
+
+    def rebuild_if_deleted(self) -> None:
+        """Write the AOF again from memory if one of its files is gone."""
+        if self.has_missing_file():
+            log.warning("A file in %s has been deleted. Rebuilding the AOF. Do not kill this node meanwhile.",
+                        self.files.directory)  # fmt: skip
+            self.was_deleted = True
+            self.data_replaced()
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
@@ -425,6 +445,7 @@ class AppendOnlyFile:
         """Retry failed or postponed writes, run the `everysec` fsync and start any rewrite that is due."""
         self.flush(force=self.error is not None)
         self._write_history()
+        self.rebuild_if_deleted()
         self.rewriting.cron()
 
     def _write_history(self) -> None:

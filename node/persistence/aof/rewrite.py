@@ -290,7 +290,7 @@ class AofRewriter:
             "aof_enabled": int(file.is_on or file.is_waiting),
             "aof_rewrite_in_progress": int(self.active),
             "aof_rewrite_scheduled": int(self.scheduled),
-            "aof_initial_rewrite_pending": int(file.is_waiting),
+            "aof_initial_rewrite_pending": int(file.is_waiting or file.has_missing_file()),
             "aof_last_rewrite_time_sec": self._last_duration_seconds,
             "aof_current_rewrite_time_sec": (now_ms - self._started_ms) // 1000 if self.active else -1,
             "aof_last_bgrewrite_status": "ok" if self._ok else "err",
