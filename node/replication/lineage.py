@@ -58,7 +58,6 @@ Branches = tuple[Branch, ...]
 """The oldest comes first."""
 
 
-@lru_cache(maxsize=1)  # Every write to the AOF asks for it.
 @lru_cache(maxsize=1)  # Each write to the AOF asks for the current branches.
 def encode_branches(branches: Branches) -> bytes:
     return "/".join("-".join(map(str, branch)) for branch in branches).encode()
@@ -127,13 +126,19 @@ def find_conflict(primary: Lineage, replica: Lineage, *, uptime_s: int, is_stray
 
     Args:
         uptime_s: How long the primary has been running.
-        is_stray: Whether Sentinel has decided against the branches that only the replica has.
+        is_stray: Whether Sentinel has decided against the writes that the replica took as a primary.
     """
     (kept, since), (reached, own) = primary.split(replica), replica.split(primary)
     is_related, shared = primary.is_related(replica), min(kept, reached)
     claimed = replica.offset
-    if is_stray and is_related:
-        claimed, own = min(reached, claimed), ()
+    if is_stray and is_related and own:
+        # Only the last branch is certainly the stray's. It may have copied the others from the primary.
+        # 1. A restarts, and B follows. 2. B is detached. 3. A restarts with the same old file. B must keep A's writes.
+        common, inherited = (
+            find_conflict(primary, Lineage(replica.branches[:end], min(own[end].offset, claimed)), uptime_s=uptime_s)
+            for end in (-len(own), -1)
+        )
+        return common or (inherited and Conflict.DIVERGED)
     if not since or claimed <= shared or _is_chosen(since[-1], claimed):
         return None
     # Without a common ID, a replica may simply be older than the oldest branch that the primary remembers.

@@ -28,7 +28,7 @@ from ..protocol.errors import CommandError, is_internal_error, is_missing_depend
 from ..protocol.parser import RequestParser
 from ..scripting.functions import Policy
 from .identity import ID_LENGTH
-from .lineage import Cause, Conflict, parse_branches
+from .lineage import Cause, Conflict, has_cause, parse_branches
 from .restart_guard import Claim
 from .transfer import Transfer, TransferError
 
@@ -173,8 +173,7 @@ class PrimaryLink(Owner):
     def on_sentinels_order(self, *, was_primary: bool) -> None:
         """Give up the writes of a stray primary, but no others: Sentinel may not know that its own has restarted."""
         # 1. A stops. 2. B is promoted by hand, and takes a write. 3. A returns. B's write is not later data.
-        promotions = [each.cause for each in self._replication.lineage.branches if each.cause is not Cause.START]
-        is_stray = was_primary or promotions[-1:] == [Cause.MANUAL]
+        is_stray = was_primary or has_cause(self._replication.lineage.branches[-1:], Cause.MANUAL)
         if self._order is not _Order.OPERATOR:
             self._order = _Order.SENTINEL_TO_STRAY if is_stray else _Order.SENTINEL
 

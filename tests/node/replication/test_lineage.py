@@ -62,6 +62,12 @@ def test_demoted_stray_gives_up_only_its_own_writes(primary: str, conflict: Conf
     assert find_conflict(lineage(primary), lineage("a-0-s b-40-m 900"), uptime_s=0, is_stray=True) is conflict
 
 
+@pytest.mark.parametrize(("stray", "conflict"), [("b-50-s c-50-m", None), ("b-50-s c-70-m", DIVERGED)])
+def test_demoted_stray_keeps_the_writes_of_its_earlier_branches(stray: str, conflict: Conflict | None) -> None:
+    copies = lineage("a-0-s d-50-s 50"), lineage(f"a-0-s {stray} 900")
+    assert find_conflict(*copies, uptime_s=0, is_stray=True) is conflict
+
+
 @pytest.mark.parametrize("text", [b"", b"a-0-x", b"a-0-s/\xff", b"a-0-s/" * BRANCHES_MAX + b"a-0-s"])
 def test_malformed_branches_count_as_none(text: bytes) -> None:
     assert parse_branches(text) == ()

@@ -500,3 +500,20 @@ def test_replica_of_an_unrelated_server_does_not_replace_an_established_primary(
     kill(primary)
     assert world.timeline.wait_for_line("+switch-master", 10)
     assert is_writable(follower) and follower.call("KEYS", "*") == [b"own"]
+
+
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_demoted_stray_keeps_what_it_has_copied_since_the_primarys_last_save(world: World) -> None:
+    truth, (primary, stray) = Truth(world), world.data_nodes
+    shut_down(primary)
+    start(world, primary)
+    primary.call("SET", "later", 1)
+    settle(world)
+    stray.call("REPLICAOF", "NO", "ONE")
+    kill(primary)
+    start(world, primary)
+    wait_for(world, lambda: (link := stray.data.replication.link) and link.conflict is Conflict.DIVERGED)
+    assert stray.call("GET", "later") == b"1"
+    keep_diverged_primary(world, truth)
+    settle(world)
+    assert has_set_aside(stray, b"later")
