@@ -123,8 +123,10 @@ def _has_followed(group: Group, node: DataServer) -> bool:
     if _find_conflict(group, node):
         return False
     # It may have followed another server, which had restarted as a primary with old data.
+    # The primary's last report cannot rule that out, because the primary has taken writes since.
     reached, own = report.lineage.split(known)
-    return not report.has_guard or reached >= known.offset or not has_cause(own, Cause.START)
+    follows_stray = report.lineage.has_restarted and not node.follows(group.primary)
+    return not report.has_guard or not has_cause(own, Cause.START) or (reached >= known.offset and not follows_stray)
 
 
 def _is_recent(group: Group, node: DataServer, now_ms: int) -> bool:

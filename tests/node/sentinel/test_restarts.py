@@ -517,3 +517,27 @@ def test_demoted_stray_keeps_what_it_has_copied_since_the_primarys_last_save(wor
     keep_diverged_primary(world, truth)
     settle(world)
     assert has_set_aside(stray, b"later")
+
+
+@simulated(
+    topology="sentinel", replicas=2, persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
+)
+def test_follower_of_a_restarted_stray_does_not_count_as_in_sync(world: World) -> None:
+    stray, [sentinel] = world.data_nodes[0], world.sentinels
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 10)
+    settle(world)
+    primary, follower = sorted(world.data_nodes[1:], key=lambda node: node.data.state.is_replica)
+    primary.call("SET", "early", "x" * 1000)  # The others get beyond the Sentinel's last report of the primary.
+    wait_for(world, lambda: stray.call("GET", "early") and follower.call("GET", "early"))
+    for node in (stray, follower):
+        node.machine.cut_power()
+    primary.call("SET", "later", 1)
+    primary.machine.cut_power()
+    for node in (stray, follower):
+        start(world, node)
+    wait_for(world, lambda: follower.data.replication.link_up)
+    assert not world.timeline.wait_for_line("+switch-master", 5)
+    start(world, primary)
+    settle(world)
+    assert stray.call("GET", "later") == b"1"
