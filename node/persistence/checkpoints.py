@@ -9,6 +9,7 @@ from typing import Final
 
 from ..protocol.errors import CommandError
 from .aof.manager import AppendOnlyFile
+from .fork import Child
 from .snapshots import Persistence
 
 CHECKPOINT_TIMEOUT_MS: Final = 1_800_000
@@ -32,29 +33,40 @@ class Checkpoints:
         self._append_only = append_only
         self._context = persistence.context
         self._on_end = on_end
-        self._waiting: Checkpoint | None = None
+        self._waiting: list[Checkpoint] = []
+        self._child: Child | None = None
 
     def request(self) -> Checkpoint:
         """Return a checkpoint, which may have ended already. In that case `on_end` is not called."""
-        checkpoint = self._waiting = self._waiting or Checkpoint()
+        self._waiting = self._waiting or [Checkpoint()]
+        checkpoint = self._waiting[0]
         self.start_waiting()
         return checkpoint
 
     def start_waiting(self) -> None:
-        """Start the requested checkpoint, unless a child or a transaction is in the way."""
-        checkpoint = self._waiting
-        if checkpoint is None or self._append_only.is_waiting or self._context.journal.held is not None:
+        """Start the requested checkpoints, unless a child or a transaction is in the way."""
+        checkpoints = self._waiting
+        if not checkpoints or self._append_only.is_waiting or self._context.journal.held is not None:
             return
         if self._append_only.is_on:
-            self._waiting = None
-            checkpoint.is_saved = self._append_only.sync()
+            self._waiting = []
+            _finish(checkpoints, is_saved=self._append_only.sync())
         elif not self._persistence.child_active:
-            self._waiting = None
+            self._waiting = []
             try:
-                self._persistence.bgsave(partial(self._on_child_exit, checkpoint))
+                self._persistence.bgsave(partial(self._on_child_exit, checkpoints))
+                self._child = self._persistence.child
             except OSError:
-                checkpoint.is_saved = False
+                _finish(checkpoints, is_saved=False)
 
-    def _on_child_exit(self, checkpoint: Checkpoint, is_saved: bool) -> None:
+    def _on_child_exit(self, checkpoints: list[Checkpoint], is_saved: bool) -> None:
+        if self._child is not None and self._child.killed:  # This node has cancelled it, as FLUSHALL does.
+            self._waiting += checkpoints
+        else:
+            _finish(checkpoints, is_saved=is_saved)
+            self._on_end()
+
+
+def _finish(checkpoints: list[Checkpoint], *, is_saved: bool) -> None:
+    for checkpoint in checkpoints:
         checkpoint.is_saved = is_saved
-        self._on_end()

@@ -140,3 +140,18 @@ def test_import_inside_a_transaction_is_rejected_until_the_old_keys_are_off_the_
             connection.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", second.core.myself.id)
             assert expected in str(connection.call("EXEC"))
             world.scheduler.sleep(0.5)
+
+
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_target_saves_again_if_a_flush_cancels_its_snapshot(world: World) -> None:
+    source, target = world.nodes
+    move_key(source, target)
+    target.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+
+    def flush() -> None:
+        wait_for(world, lambda: target.data.persistence.child_active)
+        target.call("FLUSHALL")
+
+    world.operator.spawn("flush", flush)
+    close_slot(source, target)
+    assert any("Background saving error" in line for line in world.timeline.lines)
