@@ -201,6 +201,7 @@ _RETRIED_ERRORS: Final[dict[Deployment, tuple[type[ResponseError], ...]]] = {
     Deployment.RING: (LoadingError,),
 }
 _NODE_UNAVAILABLE_ERRORS: Final = (LoadingError, MasterDownError)
+_LOGIN_ERROR_CODES: Final = ("NOAUTH", "WRONGPASS")
 # These are a normal part of a slot migration, so a `RetryPolicy` does not apply to them.
 _MIGRATION_ERRORS: Final = (RedirectError, TryAgainError)
 
@@ -347,6 +348,8 @@ class Router:
         if type(reply) is ReadOnlyError and request.target:  # Hosted services fail over by moving a name.
             self._doubt_name(request.target)
         if rule is None or not isinstance(reply, _RETRIED_ERRORS[self.deployment]):
+            if type(reply) is ResponseError and reply.code in _LOGIN_ERROR_CODES and request.target:
+                self._doubt_owner(request.target, now_ms)
             request.executed = True
             return Next.DONE
         when, stale = rule
@@ -378,6 +381,11 @@ class Router:
         if not request.asking:
             self.slots.move(error.slot, target)
             self._hint = target
+
+    def _doubt_owner(self, address: Address, now_ms: float) -> None:
+        """Check the slot map, because a server with another password may have taken over a failed node's address."""
+        if self.deployment is Deployment.CLUSTER:
+            self.on_unreachable(address, now_ms)
 
     def _doubt_name(self, address: Address) -> None:
         if not is_ip_address(address[0]):

@@ -116,6 +116,16 @@ def test_transient_error_is_retried_later(message: str, stale: bool) -> None:
     assert router.refresh_due(NOW_MS) is stale
 
 
+@pytest.mark.parametrize("message", ["NOAUTH x", "WRONGPASS x"])
+def test_failed_login_is_raised_and_refreshes_the_slot_map(message: str) -> None:
+    router = make_router()
+    request = make_request(slot=3)
+    router.choose(request, NOW_MS)
+    assert router.on_reply(request, reply_error(message), NOW_MS) is Next.DONE
+    assert router.refresh_due(NOW_MS)
+    assert router.refresh_candidates(NOW_MS)[-1] == A
+
+
 def test_tryagain_at_the_importing_node_goes_back_to_the_owner() -> None:
     router = make_router()
     request = make_request(slot=3)
