@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import cycle
 from random import Random
 
 from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.chaos import workloads
-from pyredis_cluster.chaos.clients import BundledClient, Client, DirectClient, Request, Words
+from pyredis_cluster.chaos.clients import BundledClient, Client, DirectClient, Request, Response, Words
 from pyredis_cluster.chaos.history import History, Operation
 from pyredis_cluster.chaos.load import Recorder, Worker
 from pyredis_cluster.chaos.workloads import SMALL_KEY_WORKLOADS, Workload, find_tags, tag_slot
+from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 
 from .catalog import CatalogChanges
 from .machine.scheduler import Waitable
@@ -53,6 +55,29 @@ class IndexedHashes:
 
     def final_reads(self) -> list[Request]:
         return []
+
+
+class NeighborAwareClient:
+    """Takes a rejected login for a request without effect, if a node of the other cluster may have received it."""
+
+    def __init__(self, client: Client, world: World) -> None:
+        self._client = client
+        self._world = world
+
+    def execute(self, pipeline: Sequence[Request]) -> list[Response]:
+        start_s = self._world.scheduler.now_s
+        responses = self._client.execute(pipeline)
+        if start_s > self._world.address_reused_until_s:
+            return responses
+        return [
+            replace(each, reply=TransportError(each.reply.message))
+            if isinstance(each.reply, ResponseError) and each.reply.code in ("NOAUTH", "WRONGPASS")
+            else each
+            for each in responses
+        ]
+
+    def close(self) -> None:
+        self._client.close()
 
 
 class Load:
@@ -114,6 +139,8 @@ class Load:
         else:
             choose = partial(rng.choice, self._list_gateways())
             client = WatchingClient(choose, access, lambda: world.scheduler.sleep(rng.uniform(0, PAUSE_MAX_S)))
+        if world.neighbors and kind != "gateway":  # A gateway must not pass on the errors of its own logins.
+            client = NeighborAwareClient(client, world)
         return Recorder(name, client, self.history)
 
     @contextmanager

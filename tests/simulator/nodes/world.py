@@ -196,6 +196,7 @@ class World:
     Attributes:
         data_nodes: The servers with data. In a cluster, those that are members or are being invited.
         neighbors: The nodes of a second cluster. They have another password, which keeps the clients out.
+        address_reused_until_s: When one of the neighbors last had a member's address. It is infinite meanwhile.
     """
 
     def __init__(self, seed: int, settings: Settings) -> None:
@@ -205,6 +206,7 @@ class World:
         self.neighbor_access = replace(self.access, password="neighbor")
         self.ports = count(7000)
         self.is_changing_members = False
+        self.address_reused_until_s = -1.0
         self.scheduler = Scheduler()
         self.timeline = Timeline(self.scheduler)
         self.network = Network(self.scheduler, self.create_rng("network"))

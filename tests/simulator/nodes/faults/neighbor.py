@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from ..settings import Settings
 from ..timeline import Violation
 from ..world import NEIGHBOR_KEY, World
@@ -59,7 +61,9 @@ def reuse_address(run: Injection) -> Steps:
     own = moved.address
     moved.move_to(away.address)
     moved.start()
+    world.address_reused_until_s = inf
     yield
+    world.address_reused_until_s = world.scheduler.now_s
     moved.machine.cut_power()
     moved.move_to(own)
     world.network.machines[away.address.host] = away.machine
