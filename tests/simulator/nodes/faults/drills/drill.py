@@ -11,7 +11,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 
 from ...checks import allowing_agreement, find_unrecovered
 from ...settings import Settings
-from ...world import Node
+from ...world import Node, World
 from ..injection import Injection, fault
 
 DRILLS_PER_FAULT = 4
@@ -47,6 +47,7 @@ def drills(run: Injection) -> None:
     world, label = run.world, run.label
     usable = [each for each in _DRILLS if each.applies(world.settings)]
     run.rng.shuffle(usable)
+    _wait_for_signs_of_life(world)
     for each in usable if run.rng.random() < ALL_DRILLS_RATE else usable[:DRILLS_PER_FAULT]:
         run.label, first_line = f"{label}: {each.name}", len(world.timeline.lines)
         with world.requiring_progress(f"the drill {each.name}"), suppress(_Impossible):
@@ -54,6 +55,21 @@ def drills(run: Injection) -> None:
             wait_for_recovery(run)
             if not each.stops_nodes:
                 require_not_logged(run, first_line, *_FALSE_ALARMS)
+
+
+def _wait_for_signs_of_life(world: World) -> None:
+    """Let each Sentinel see that earlier faults are over. Until its next PING, it may still mark a node as down."""
+    start_s = world.scheduler.now_s
+
+    def find_silent() -> str | None:
+        elapsed_ms = (world.scheduler.now_s - start_s) * 1000
+        for sentinel in world.sentinels:
+            for each in sentinel.monitor.group.instances:
+                if each.silence_ms > elapsed_ms and not each.is_down:
+                    return f"{sentinel} waits for {each.address}"
+        return None
+
+    world.wait_until("unavailable", find_silent)
 
 
 def wait_for_recovery(run: Injection) -> None:
