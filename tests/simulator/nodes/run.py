@@ -37,6 +37,8 @@ SAVE_RATE = 0.5
 FLUSH_RATE = 0.3
 """The share of runs that start with FLUSHALL, which a node then meets again whenever it replays its AOF."""
 FAULT_TIMEOUT_S = 300
+FAULT_RECOVERIES_MAX = 5
+"""On slow machines, a fault may instead take this many times as long as a recovery."""
 LOG_WAIT_S = 0.2
 MOMENT_S = 0.03
 """The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
@@ -172,9 +174,10 @@ class Run:
     def _inject_all(self, steps: Iterable[Step]) -> None:
         world = self._world
         threads = {step: world.operator.spawn("fault", partial(self._inject, step)) for step in steps}
+        timeout_s = max(FAULT_TIMEOUT_S, FAULT_RECOVERIES_MAX * world.recovery_timeout_s)
         for step, thread in threads.items():
             with world.requiring_progress(f"the fault {step.fault}"):
-                if not world.scheduler.wait(thread, lambda: thread.is_done, FAULT_TIMEOUT_S):  # noqa: B023
+                if not world.scheduler.wait(thread, lambda: thread.is_done, timeout_s):  # noqa: B023
                     raise OperatorError("it does not end")
 
     def _inject(self, step: Step) -> None:
