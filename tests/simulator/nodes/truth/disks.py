@@ -35,6 +35,7 @@ class Disks:
 
     def __init__(self, world: World, running: dict[object, Copy]) -> None:
         self._world = world
+        self._former_owners: dict[int, Shard] = {}
         self._running = running
         self._saving: dict[Copy, Version] = {}
         self._set_aside: dict[int, Candidates] = {}
@@ -118,7 +119,8 @@ class Disks:
 
     def on_handoff(self, slot: int, source: Copy, target: Copy, *, is_atomic: bool) -> None:
         """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
-        if source.data.cluster.core.slot_map.unreleased >> slot & 1:
+        former, self._former_owners[slot] = self._former_owners.get(slot, target.shard), source.shard
+        if former is target.shard and source.data.cluster.core.slot_map.unreleased >> slot & 1:
             return  # No key has moved: the slot's owner has overridden a claim that never took effect.
         head = target.lowest
         for saved, is_synced in (source.promise.after_crash, False), (source.promise.after_power_cut, True):
