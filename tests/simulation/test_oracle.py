@@ -9,10 +9,11 @@ from pyredis_cluster.errors import NodeRefused
 
 from tests.node.sentinel.group import kill
 from tests.simulator.nodes import checks
+from tests.simulator.nodes.faults.state_files import put_file, read_file
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.stage import Stage
 from tests.simulator.nodes.truth import Truth
-from tests.simulator.nodes.world import World
+from tests.simulator.nodes.world import DATA_DIRECTORY, World
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.exhaustive
@@ -87,3 +88,30 @@ def test_queued_changes_of_indexes_may_outlast_a_recovery(world: World) -> None:
     assert world.scheduler.now_s - started_s > world.recovery_timeout_s
     settle(world)
     assert len(node.call("FT._LIST")) == 20
+
+
+@simulated(topology="sentinel")
+def test_repeated_replicaof_chooses_nothing_without_a_conflict(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    with world.stall_streams([replica], [primary]):
+        replica.call("CLIENT", "KILL", "TYPE", "master")
+        replica.call("REPLICAOF", primary.address.host, primary.address.port)
+        assert truth._latest[replica].chosen_link is None
+
+
+@simulated(topology="standalone", replicas=0, persistence="rdb")
+def test_dropped_writes_may_return_with_a_later_file(world: World) -> None:
+    truth, [node], path = Truth(world), world.data_nodes, f"{DATA_DIRECTORY}/dump.rdb"
+    files = []
+    for value in range(3):
+        node.call("SET", "key", value)
+        node.call("SAVE")
+        files.append(read_file(node.machine.disk, path))
+    for value in range(2):
+        node.machine.cut_power()
+        put_file(node.machine.disk, path, files[value])
+        truth.on_files_changed(node)
+        node.start()
+        settle(world)
+        assert int(node.call("GET", "key")) == value
+    truth.check()

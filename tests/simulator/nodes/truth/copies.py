@@ -138,6 +138,7 @@ class Copy:
         is_aof_failing: Whether the AOF had an error when the node closed it, which clears the node's own record.
         ceded_slots: Those that the target of a handoff has taken from it.
         proposal: The last in-sync set that it has sent to the voters.
+        link: Its link to a primary when its role was last observed.
         chosen_link: The link that an operator has asked for with REPLICAOF, until that link is in sync.
     """
 
@@ -161,6 +162,7 @@ class Copy:
         self.deposed_s = inf
         self.ceded_slots: set[int] = set()
         self.proposal: SyncSet | None = None
+        self.link: PrimaryLink | None = None
         self.chosen_link: PrimaryLink | None = None
         self.reports: dict[str, Report | None] = {}
         self.failed_ids: set[str] = set()

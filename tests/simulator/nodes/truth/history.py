@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from .contents import Changes, Content, compare, describe_changes, may_expire_to
+from .contents import Changes, Content, Entry, compare, describe_changes, may_expire_to
 
 
 @dataclass(eq=False)
@@ -18,6 +18,7 @@ class Version:
         is_write: Whether a client's write has made the change, unlike expiry or a read that caches its result.
         is_move: Whether a migration has made the change, so that the keys are older than the version.
         is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.
+        was_dropped: Whether a shard's history has ever lost it. It can return with an old file or copy.
     """
 
     content: Content
@@ -29,6 +30,7 @@ class Version:
     is_write: bool = False
     is_move: bool = False
     is_acknowledged: bool = False
+    was_dropped: bool = False
 
     def __repr__(self) -> str:
         return f"v{self.depth} ({self.writer}, {self.time_s:.4f})" if self.parent else "nothing"
@@ -70,8 +72,7 @@ Candidates = Sequence[Version]
 
 
 def _may_expire_to(before: Content, after: Content, now_ms: int) -> bool:
-    are_due = all(entry.due_ms <= now_ms for entry in before - after)
-    return are_due and all(may_expire_to(*change, now_ms) for change in compare(before, after).values())
+    return all(may_expire_to(*change, now_ms) for change in compare(before, after).values())
 
 
 class Versions:
@@ -101,21 +102,30 @@ class Versions:
         Failing that, return those that it has just left. A replica can stop in the middle of two kinds of change: a
         primary journals an expiry ahead of the command that has noticed it, and imported keys piece by piece.
         """
-        return (
-            self._by_content.get(content)
-            or self.find_before_expiry(content)
-            or [
-                version.parent
-                for version in self._all
-                if version.is_move and version.parent
-                if all(entry.key in version.changes for entry in version.parent.content ^ content)
-            ]
-        )
+        return self._by_content.get(content) or self.find_before_expiry(content) or [*self._find_before_moves(content)]
+
+    def _find_before_moves(self, content: Content) -> Iterator[Version]:
+        """Yield each version that differs from this content only in the keys that one of its children has moved."""
+        obstacles: list[Entry] = []  # What rules out one version usually rules out the next, without a comparison.
+        for version in self._all:
+            if not version.is_move or (parent := version.parent) is None:
+                continue
+            if any((it in parent.content) != (it in content) and it.key not in version.changes for it in obstacles):
+                continue
+            if not (obstacles := [it for it in parent.content ^ content if it.key not in version.changes]):
+                yield parent
 
     def find_before_expiry(self, content: Content, *, or_eviction: bool = False) -> Candidates:
         """Return the versions that have this content, or get it as keys expire, or as any with a TTL are evicted."""
         now_ms = sys.maxsize if or_eviction else self.now_ms
-        return [version for version in self._all if _may_expire_to(version.content, content, now_ms)]
+        found: list[Version] = []
+        obstacles = Content()  # No version with one of these entries can qualify.
+        for version in self._all:
+            if len(version.content) >= len(content) and obstacles.isdisjoint(version.content):
+                obstacles = Content(entry for entry in version.content - content if entry.due_ms > now_ms)
+                if not obstacles and _may_expire_to(version.content, content, now_ms):
+                    found.append(version)
+        return found
 
     def explain(self, content: Content) -> str:
         """Say how a content differs from the most similar version."""
@@ -158,4 +168,6 @@ class History:
 
     def move_to(self, version: Version) -> None:
         shared = self.share_of(version)
+        for each in self._path[shared.depth + 1 :]:
+            each.was_dropped = True
         self._path[shared.depth + 1 :] = version.since(shared)

@@ -190,7 +190,9 @@ class Truth:
         writers = [each.command for each in calls if each.command.may_write]
         write = max(writers, key=lambda command: command.is_write, default=None)
         if call.command.name == "replicaof" and call.has_answer and not call.client.name.startswith(b"sentinel-"):
-            copy.chosen_link = copy.data.replication.link
+            link = copy.data.replication.link
+            if link is not copy.link or (link and link.conflict):  # Otherwise the command has changed nothing.
+                copy.chosen_link = link
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
@@ -240,7 +242,7 @@ class Truth:
         return any(shard.leader and shard.leader.node is node for shard in self._shards.values())
 
     def _observe_role(self, copy: Copy) -> None:
-        data = copy.data
+        data, copy.link = copy.data, copy.data.replication.link
         if (shard := self._shards[self.rules.find_shard_id(data)]) is not copy.shard:
             self._join(copy, shard)
         if not copy.is_primary:
@@ -322,7 +324,10 @@ class Truth:
         self._world.timeline.note("", f"[{leader} leads with {version}, in place of {head}]")
         if kept.depth < history.acknowledged.depth or (version is not kept and not self._world.settings.is_sync):
             self.replies.on_lost([*head.since(kept), *version.since(kept)])
-        is_own_work = all(each.writer == leader.node.name and each.time_s > head.time_s for each in version.since(kept))
+        is_own_work = all(
+            each.writer == leader.node.name and each.time_s > head.time_s and not each.was_dropped
+            for each in version.since(kept)
+        )
         if kept is not head or not is_own_work:
             self._keys.on_rewind(shard, compare(head.content, version.content))
         else:
