@@ -291,10 +291,11 @@ class _CommandReader:
         """Replay the commands that `data` completes and return their number. Raises LoadError."""
         commands = self._parser.feed(data)
         self._read_offset += len(data)
-        self.count += len(commands)
         if self._parser.annotations and not self._read_annotations():
+            # This data is trimmed or refused as a whole, so it must not affect the history of what is kept.
             self.is_malformed, self._read_offset = True, self.applied + self._parser.tail_bytes
             return 0
+        self.count += len(commands)
         try:
             self._stream.apply(commands if self._select is None else self._select(commands))
         except ReplayError as error:
@@ -319,10 +320,10 @@ class _CommandReader:
             self._history_mark = history, journal_offset, start + size
 
     def _read_annotations(self) -> bool:
-        """Follow the annotations, and return whether they are valid."""
+        """Follow the annotations, or return False and follow none if one is damaged."""
+        if self._client.config.aof_checksum and any(is_damaged_header(line) for line, _ in self._parser.annotations):
+            return False
         for line, after in self._parser.annotations:
-            if self._client.config.aof_checksum and is_damaged_header(line):
-                return False
             self._annotated_to = position = self._read_offset - after
             if line.startswith(ID_MARK):
                 self._on_id(line.removeprefix(ID_MARK))

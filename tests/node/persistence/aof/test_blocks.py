@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import product
 from math import inf
 from pathlib import Path
 from random import Random
@@ -98,6 +99,28 @@ def test_later_blocks_show_whether_a_hole_was_synced(start: Start, policy: str, 
     for hole in range(first, second):
         with replaced(INCREMENT, data[:hole].ljust(second + 1, b"\0") + data[second + 1 :]):
             assert load(node) == expected
+
+
+@pytest.mark.parametrize("has_timestamp", ["yes", "no"])
+def test_trimmed_hole_leaves_the_position_of_the_last_write(start: Start, has_timestamp: str) -> None:
+    node = start(appendfsync="no")
+    node.server.replication.history = lambda: b"a" * 40  # As if it had replicas.
+    [kept_size] = push_all(node, [b"kept"])
+    node.server.append_only.sync()
+    offset, record = node.server.journal.offset, SYNCED.read_bytes()
+    node.ask("CONFIG", "SET", "aof-timestamp-enabled", has_timestamp)
+    lost_size, *_ = push_all(node, [b"lost", b"later", b"last", b"end"])
+    node.server.append_only.stop()
+    SYNCED.write_bytes(record)
+    data = INCREMENT.read_bytes()
+    for first, length in product(range(kept_size, lost_size), (64, 80, 128)):
+        with replaced(INCREMENT, data[:first] + bytes(length) + data[first + length :]):
+            node.server.keyspace.flush()
+            list((loading := node.server.loader._aof_load()).steps())
+            assert node.ask("LRANGE", "list", 0, -1) == [b"kept"]
+            assert b"repl-id" in loading.aux
+            assert int(loading.aux[b"repl-offset"]) == offset
+            assert not node.server.journal.has_local_writes
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 100))])
