@@ -12,6 +12,7 @@ import trio
 from .commands.table import discover, discover_dataless
 from .config.config import Config, ConfigFileError
 from .host import internal_errors, log_texts
+from .host.allocated import MeasuredImports
 from .host.memory import (
     container_limit_bytes,
     disable_huge_pages,
@@ -100,6 +101,7 @@ def _configure_memory(node: DataNode) -> None:
 
     scripting, heap = node.scripting, node.heap
     node.allocated.enable(lambda: scripting.evals.memory_bytes + scripting.calls.memory_bytes + heap.held_bytes)
+    MeasuredImports.enable()
     node.eviction.check_limit()
     update_garbage_collection()
     node.modules.on_change.append(update_garbage_collection)

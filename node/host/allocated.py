@@ -13,10 +13,13 @@ import ctypes
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
-from typing import NamedTuple
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+from typing import ClassVar, NamedTuple
 
 from ..native.binding import native
 from .platform import malloc_bytes
@@ -94,16 +97,19 @@ def block_bytes(size_bytes: int) -> int:
 class NativeMemory:
     """Memory that a library takes from malloc, such as a NumPy array's. It counts for as long as this object exists."""
 
-    __slots__ = ("_size_bytes",)
+    __slots__ = ("_size_bytes", "_spare_bytes")
+
+    total_spare_bytes: ClassVar[int] = 0
 
     def __init__(self) -> None:
-        self._size_bytes = 0
+        self._size_bytes = self._spare_bytes = 0
 
-    def resize(self, size_bytes: int) -> None:
-        """Set how much this adds to `used_memory`."""
+    def resize(self, size_bytes: int, spare_bytes: int = 0) -> None:
+        """Set how much this adds to `used_memory`, and how much more it has from malloc that is to be left out."""
         if native is not None:  # Without its allocator, malloc's own statistics include this memory.
             native.add_allocated(size_bytes - self._size_bytes)
-        self._size_bytes = size_bytes
+        NativeMemory.total_spare_bytes += spare_bytes - self._spare_bytes
+        self._size_bytes, self._spare_bytes = size_bytes, spare_bytes
 
     def __del__(self) -> None:
         self.resize(0)
@@ -119,29 +125,58 @@ class LibraryMemory:
     reserved_bytes = 0
     """The most that the imports in progress can still add to `size_bytes`."""
     has_c_allocator = False
+    _lock = threading.RLock()
+    _depth = _before_bytes = 0
 
     @classmethod
     @contextmanager
     def measure(cls) -> Iterator[None]:
-        """Leave out what the block allocates, up to 32 MB."""
-
-        def read() -> int:
-            if cls.has_c_allocator and native is not None:
-                return int(native.allocated())
-            with suppress(AttributeError):
-                return _allocated_bytes()
-            return HOST.private_bytes()
-
-        before_bytes = read()
-        cls.reserved_bytes += LIBRARY_MAX_BYTES
+        """Leave out what the block allocates, up to 32 MB. Blocks that overlap are measured as one."""
+        with cls._lock:
+            if not cls._depth:
+                cls._before_bytes, cls.reserved_bytes = cls._read(), LIBRARY_MAX_BYTES
+            cls._depth += 1
         try:
             yield
         finally:
-            more_bytes = min(max(0, read() - before_bytes), LIBRARY_MAX_BYTES)
-            cls.size_bytes += more_bytes
-            if cls.has_c_allocator and native is not None:
-                native.add_allocated(-more_bytes)
-            cls.reserved_bytes -= LIBRARY_MAX_BYTES
+            with cls._lock:
+                cls._depth -= 1
+                if not cls._depth:
+                    more_bytes = min(max(0, cls._read() - cls._before_bytes), LIBRARY_MAX_BYTES)
+                    cls.size_bytes += more_bytes
+                    if cls.has_c_allocator and native is not None:
+                        native.add_allocated(-more_bytes)
+                    cls.reserved_bytes = 0
+
+    @classmethod
+    def _read(cls) -> int:
+        if cls.has_c_allocator and native is not None:
+            return int(native.allocated())
+        with suppress(AttributeError):
+            return _allocated_bytes()
+        return HOST.private_bytes()
+
+
+class MeasuredImports(SourceFileLoader):
+    """An import hook that counts whatever the node imports late, of its own code or Python's, as `LibraryMemory`."""
+
+    @classmethod
+    def enable(cls) -> None:
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), cls)
+
+    @classmethod
+    def find_spec(cls, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        package = name.partition(".")[0]
+        if package != "pyredis_cluster" and package not in sys.stdlib_module_names:
+            return None  # A user's module can be unloaded, which would free what was left out.
+        spec = PathFinder.find_spec(name, path, target)
+        if spec is not None and type(spec.loader) is SourceFileLoader:
+            spec.loader = cls(name, spec.loader.path)
+        return spec
+
+    def exec_module(self, module: ModuleType) -> None:
+        with LibraryMemory.measure():
+            super().exec_module(module)
 
 
 def _has_debug_allocator() -> bool:
@@ -173,7 +208,9 @@ class Allocated:
             return
         with suppress(AttributeError):
             self._baseline_bytes = _allocated_bytes() - excluded_bytes() - LibraryMemory.size_bytes
-            self._read = lambda: _allocated_bytes() - excluded_bytes() - LibraryMemory.size_bytes
+            self._read = lambda: (
+                _allocated_bytes() - excluded_bytes() - LibraryMemory.size_bytes - NativeMemory.total_spare_bytes
+            )
 
     def measure(self) -> int:
         """Return the bytes in use, at least USED_MIN_BYTES. O(1) if `is_current`, otherwise O(memory)."""

@@ -106,7 +106,9 @@ class VectorIndex:
     def _count_memory(self) -> None:
         """Leave out spare rows and tombstones. They are freed in bulk, and eviction would continue until then."""
         rows_bytes = sum([column.array[: self._count].nbytes for column in (*self._columns, self._positions)])
-        self._memory.resize(rows_bytes + sum([graph.live_bytes for graph in self._graphs.values()]))
+        live_bytes = sum([graph.live_bytes for graph in self._graphs.values()])
+        tombstone_bytes = sum([graph.size_bytes for graph in self._graphs.values()]) - live_bytes
+        self._memory.resize(rows_bytes + live_bytes, tombstone_bytes)
 
     def _row_of(self, vector_id: int) -> int:
         positions = self._positions.array
