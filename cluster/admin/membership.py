@@ -17,6 +17,7 @@ from .acl import list_users
 from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
 from .connections import AdminConnection, in_parallel
 from .durability import SYNC_SETTINGS, allowing_data_loss, unsafe_in_sync_mode
+from .evictions import hold_eviction
 from .losses import Loss, Risk, require_allowed
 from .placement import Location, place_replica
 from .plan import Address
@@ -341,10 +342,14 @@ def fail_over(topology: Topology, node_id: str, mode: str | None, *, allowed: Co
         node_id: The replica, or a primary, which selects the replica with the best copy.
         mode: None for a lossless failover, "FORCE" to skip the primary, or "TAKEOVER" to also skip the election.
         allowed: `Risk.DATA` permits forcing a replica that lacks writes, and TAKEOVER in sync mode.
+            `Risk.EVICTION` lets the new primary shrink to its `maxmemory`.
     """
     replica = choose_successor(topology, node_id, mode, allowed=allowed)
     with allowing_data_loss([replica] if Risk.DATA in allowed else ()):
-        return promote(replica, mode)
+        promoted = promote(replica, mode)
+    if Risk.EVICTION in allowed:
+        hold_eviction(topology, [promoted], allows_eviction=True)
+    return promoted
 
 
 def promote(replica: Member, mode: str | None, timeout_s: float = FAILOVER_TIMEOUT_S) -> Member:

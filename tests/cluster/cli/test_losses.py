@@ -19,6 +19,8 @@ from pyredis_cluster.local.directory import DEFAULT_DIRECTORY
 from pyredis_cluster.local.launcher import LaunchedCluster
 from pyredis_cluster.resharding import reshard
 
+from tests.support.processes import wait_until
+
 from .test_cli import create, fail, run, succeed
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
@@ -217,6 +219,24 @@ def test_promoted_replica_keeps_the_keys_of_a_step() -> None:
         assert replica.dbsize() == 402
         assert replica.set("{a}new", 1)
         assert replica.dbsize() > 395
+
+
+@pytest.mark.parametrize("flags", [(), ("--allow-eviction",)])
+def test_replica_that_was_down_during_a_step_shrinks_only_with_the_flag(flags: tuple[str, ...]) -> None:
+    primary, replica = fill_cache("--nodes", 3, "--replicas", 2)[:2]
+    nodes = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
+    with primary, replica:
+        primary.setrange("{a}large", 3_000_000, "x")
+        succeed("config", "set", "maxmemory", primary.info()["used_memory"] + 1_000_000)
+        succeed("stop", nodes[1].port)
+        primary.execute_command("CLIENT", "HOLD-EVICTION", "ON")
+        primary.bitop("NOT", "{a}copy", "{a}large")
+        primary.connection_pool.disconnect()
+        succeed("start")
+        succeed("failover", nodes[1].port, *flags)
+        assert replica.set("{a}new", 1)
+        wait_until(lambda: (replica.dbsize() > 395) is not bool(flags), "the eviction")
+        assert ("evicts only above" in run("check").output) is not bool(flags)
 
 
 def test_flag_on_an_unrelated_setting_evicts_nothing() -> None:

@@ -51,10 +51,7 @@ CASES: dict[str, tuple[str, Write]] = {
 }
 
 
-# Without the C extension, malloc's statistics include a graph's tombstones.
-@pytest.mark.parametrize(
-    "case", [*sorted(CASES.keys() - {"hnsw"}), pytest.param("hnsw", marks=pytest.mark.c_extension)]
-)
+@pytest.mark.parametrize("case", sorted(CASES))
 def test_evicted_share_is_near_the_excess(processes: Processes, case: str) -> None:
     def is_settled() -> bool:
         info = cache.info()
@@ -104,3 +101,27 @@ def test_dumping_large_values_evicts_nothing(processes: Processes) -> None:
         cache.config_set("maxmemory", "45mb")
         assert all(dump_keys(tool, keys))
         assert cache.dbsize() == len(keys)
+
+
+def test_loading_libraries_does_not_end_a_hold(processes: Processes) -> None:
+    port = processes.node(maxmemory_policy="allkeys-lru").port
+    with redis.Redis(port=port) as cache:
+        cache.mset({f"key:{number}": bytes(3000) for number in range(KEYS)})
+        with AdminConnection(Address("127.0.0.1", port), Access()) as tool:
+            tool.call("CLIENT", "HOLD-EVICTION", "ON")
+            tool.call("CONFIG", "SET", "maxmemory", "5mb")
+        wait_until(lambda: cache.info()["connected_clients"] == 1, "the step is over")
+        cache.execute_command("FT.CREATE", "i", "SCHEMA", "f", "TEXT")
+        cache.set("key:0", "new")
+        assert cache.info()["maxmemory_raised"] > 5 << 20
+
+
+@pytest.mark.parametrize("command", ["FT.SEARCH none x", "FT.CREATE i SCHEMA f TEXT", "TS.RANGE none - +"])
+def test_loading_the_code_of_a_module_evicts_nothing(processes: Processes, command: str) -> None:
+    with redis.Redis(port=processes.node(maxmemory_policy="allkeys-lru").port) as cache:
+        cache.mset({f"key:{number}": "value" for number in range(KEYS)})
+        cache.config_set("maxmemory", cache.info()["used_memory"] + 200_000)
+        with suppress(redis.ResponseError):
+            cache.execute_command(*command.split())
+        assert cache.set("key:0", "new")
+        assert cache.info()["evicted_keys"] == 0
