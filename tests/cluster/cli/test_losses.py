@@ -210,6 +210,7 @@ def test_promoted_replica_keeps_the_keys_of_a_step() -> None:
     nodes = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
     with primary, replica:
         primary.setrange("{a}large", 3_000_000, "x")
+        succeed("config", "set", "maxmemory", "1gb")  # A node's first change of the catalog takes memory itself.
         succeed("config", "set", "maxmemory", primary.info()["used_memory"] + 1_000_000)
         with read_topology([Address("127.0.0.1", nodes[0].port)], Access()) as topology:
             hold_eviction(topology, topology.primaries, allows_eviction=False)
@@ -227,6 +228,7 @@ def test_replica_that_was_down_during_a_step_shrinks_only_with_the_flag(flags: t
     nodes = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
     with primary, replica:
         primary.setrange("{a}large", 3_000_000, "x")
+        succeed("config", "set", "maxmemory", "1gb")  # A node's first change of the catalog takes memory itself.
         succeed("config", "set", "maxmemory", primary.info()["used_memory"] + 1_000_000)
         succeed("stop", nodes[1].port)
         primary.execute_command("CLIENT", "HOLD-EVICTION", "ON")
