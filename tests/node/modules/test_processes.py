@@ -223,7 +223,7 @@ def older_version(tmp_path: Path) -> str:
     return str(path)
 
 
-@pytest.mark.allow_internal_errors("is not in range")
+@pytest.mark.allow_internal_errors("not in range")
 @pytest.mark.parametrize(
     ("command", "reason"), [("TALLY.ADD", "invalid Tally value"), ("TALLY.ADD-IN-PLACE", "version of the module")]
 )
@@ -239,7 +239,7 @@ def test_older_version_does_not_skip_a_write_in_the_aof(
         wait_until(lambda: not node.is_responding(), "the node exits")
 
 
-@pytest.mark.allow_internal_errors("is not in range")
+@pytest.mark.allow_internal_errors("not in range")
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 @pytest.mark.parametrize("command", ["TALLY.ADD", "TALLY.ADD-IN-PLACE"])
 def test_replica_with_an_older_version_never_serves_part_of_a_transaction(
@@ -282,7 +282,7 @@ def test_aof_can_be_loaded_after_a_script_has_hidden_a_write(processes: Processe
     assert node.call("GET", "key") == b"logged"
 
 
-@pytest.mark.allow_internal_errors("is not in range")
+@pytest.mark.allow_internal_errors("not in range")
 def test_promotion_accepts_a_partial_transaction_for_good(processes: Processes, older_version: str) -> None:
     primary = processes.node(loadmodule=SAMPLE, repl_diskless_sync_delay="0")
     replica = processes.node(loadmodule=older_version, appendonly="yes", replicaof=f"127.0.0.1 {primary.port}")
