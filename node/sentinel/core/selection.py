@@ -225,7 +225,10 @@ def _is_in_use(group: Group, node: DataServer, rival: DataServer) -> bool:
     report = node.report
     is_outlasted = 0 <= rival.report.link_down_ms <= report.link_down_ms - RECENT_S * 1000
     is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
-    return is_following and report.offset > report.lineage.find_shared_offset(rival.report.lineage)
+    # A demoted stray follows the primary too, but what it has beyond the rival is its own.
+    reached, own = report.lineage.split(group.primary.report.lineage)
+    was_detached = reached > 0 and has_cause(own, Cause.MANUAL)
+    return is_following and not was_detached and report.offset > report.lineage.find_shared_offset(rival.report.lineage)
 
 
 def _measure_without_strays(group: Group, node: DataServer, rival: DataServer) -> int:

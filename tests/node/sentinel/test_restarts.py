@@ -541,3 +541,31 @@ def test_follower_of_a_restarted_stray_does_not_count_as_in_sync(world: World) -
     start(world, primary)
     settle(world)
     assert stray.call("GET", "later") == b"1"
+
+
+@simulated(topology="sentinel", replicas=2, persistence="rdb", sentinel=SentinelSettings(1, 1))
+def test_writes_of_a_demoted_stray_do_not_outrank_the_primarys(world: World) -> None:
+    (primary, stray, promoted), [sentinel] = world.data_nodes, world.sentinels
+
+    def order(node: Node, *arguments: object) -> None:
+        with node.connect() as connection:
+            connection.call("CLIENT", "SETNAME", "sentinel-crashed-cmd")
+            connection.call("REPLICAOF", *arguments)
+
+    primary.call("SAVE")
+    primary.call("SET", "early", 1)
+    settle(world)
+    sentinel.process.freeze()
+    stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("SET", "stray", 1)
+    primary.call("SET", "later", 1)
+    wait_for(world, lambda: promoted.call("GET", "later"))
+    kill(primary)
+    order(promoted, "NO", "ONE")  # The failover is never announced.
+    start(world, primary)
+    order(stray, primary.address.host, primary.address.port)
+    wait_for(world, lambda: primary.data.replication.guard.ahead)
+    sentinel.process.thaw()
+    assert world.timeline.wait_for_line("+switch-master", 60)
+    settle(world)
+    assert primary.call("MGET", "early", "later", "stray") == [b"1", b"1", None]
