@@ -204,8 +204,7 @@ class Election:
             or self._copies.is_shutting_down
         ):
             return False
-        is_allowed = self._leadership.may_fail_over() and not self._handoff.blocks_manual_failover(primary)
-        manual = self._manual if is_allowed else None
+        manual = self._manual if self._leadership.may_fail_over() else None
         if manual is not None and (manual.ready or (manual.target_offset is not None and self._replication.in_sync())):
             return True  # Collect votes while the last writes arrive, because clients are waiting.
         return self._can_replace(primary)
@@ -322,7 +321,9 @@ class Election:
         self._view.current_epoch = max(self._view.current_epoch, epoch)
         self._outbox.stats.record_election_start(epoch, self._clock.now_ms)
         self._outbox.log("notice", f"Starting a failover election for epoch {epoch}.")
-        if self._voter.can_vote():
+        # A blocked replica still asks the others, because its request makes the source override its offer.
+        is_blocked = self._manual is not None and self._handoff.blocks_manual_failover(primary)
+        if self._voter.can_vote() and not is_blocked:
             self._voter.vote_for_replica(epoch, self._myself, primary)
             ballot.granted.add(self._myself.id)
         else:

@@ -493,6 +493,19 @@ def test_target_is_replaced_by_force_before_its_claim_is_known(stage: Stage) -> 
     stage.sleep(1)
 
 
+@history({})
+def test_target_of_a_cancelled_handoff_can_be_replaced_on_request(stage: Stage) -> None:
+    a, b, _, d = stage.nodes
+    stage.drop(Kind.AUTH_ACK, stage.nodes, [a])
+    stage.migrate(a, b)
+    stage.wait_for(lambda: d.core.handoff.offers())
+    a.call("CLUSTER", "CANCELSLOTMIGRATIONS")
+    stage.heal()
+    d.call("CLUSTER", "FAILOVER")
+    stage.sleep(2)
+    assert is_primary(d)
+
+
 @history(
     {
         "announcing new owners before a purge": Edit(
