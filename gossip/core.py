@@ -446,7 +446,6 @@ class ClusterCore:
 
     def _override_granted_epoch(self) -> bool:
         """Take an epoch above `Voter.granted_epoch` if necessary, and return whether this node may be confirmed."""
-        self.voter.successors.dismiss_if_all_have_given_up()
         if not self._may_have_lost_slots():
             return True
         self.voter.on_confirmed()
@@ -481,7 +480,7 @@ class ClusterCore:
             sync_sets=[*registry.sets.values()],
             promises={shard_id: epoch for shard_id, (epoch, _) in registry.promises.items()},
             granted_epoch=max(self.voter.saved_offer_epoch, self.handoff.offered_epoch()),
-            successor_epochs=self.voter.successors.list_epochs(),
+            successor_votes=self.voter.successors.list_votes(),
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
             removals=[*self.removals.entries.values()],
             catalog_vote=self.catalog.vote,

@@ -381,7 +381,7 @@ class ClusterNode:
     reserved_epoch: int = 0
     """The highest epoch that this node has granted to it or to a successor. The next successor needs a higher one."""
     successor_epoch: int = 0
-    """The highest epoch in which this node has voted for another node to replace it. See `SuccessorVotes`."""
+    """The highest epoch of this node's open votes for another node to replace it. See `SuccessorVotes`."""
     former_sequences: dict[int, int] = field(default_factory=dict)
     """The last sequence numbers under its most recent other boot IDs."""
 

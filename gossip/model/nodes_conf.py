@@ -3,7 +3,7 @@
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
 `witnesses`, `learners`, `zones`, `promotions`, `finalPositions` and `generations` (see `NodeRecord`), `offers` (see
 `slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
-`catalogVote`, `cededEpoch` (`Voter.saved_offer_epoch`), `successorEpochs` (see `SuccessorVotes`) and `wholeDatabases`
+`catalogVote`, `cededEpoch` (`Voter.saved_offer_epoch`), `successorVotes` (see `SuccessorVotes`) and `wholeDatabases`
 (the epoch and bitmap of unsharded databases).
 `minProtocol` is the oldest protocol version that may start from this node's files.
 The last one, `checksum`, is the CRC-32 of everything before it.
@@ -138,7 +138,7 @@ def render_optional_vars(
     sync_sets: list[SyncSet],
     promises: dict[str, int],
     granted_epoch: int,
-    successor_epochs: dict[str, int],
+    successor_votes: list[tuple[str, str, int]],
     unsharded_databases: tuple[int, int] | None,
     removals: list[Removal],
     catalog_vote: CatalogVote,
@@ -146,15 +146,15 @@ def render_optional_vars(
     """Render the end of the `vars` line. The arguments are fields of `SavedState`."""
     promised_epoch, member_changes, stamp = catalog_vote
     text = f" catalogVote {promised_epoch}:{member_changes}:" + ":".join(map(str, stamp))
-    if offers:
-        text += " offers " + ",".join(f"{source}:{target}:{epoch}" for source, target, epoch in offers)
+    for name, grants in ("offers", offers), ("successorVotes", successor_votes):
+        if grants:
+            text += f" {name} " + ",".join(f"{source}:{target}:{epoch}" for source, target, epoch in grants)
     if durability is not None:
         text += f" durability {durability[0]}:{'sync' if durability[1] else 'async'}"
     if sync_sets:
         text += " inSyncSets " + ",".join(sync_set.pack().hex() for sync_set in sync_sets)
-    for name, epochs in ("promises", promises), ("successorEpochs", successor_epochs):
-        if epochs:
-            text += f" {name} " + ",".join(f"{subject}:{epoch}" for subject, epoch in epochs.items())
+    if promises:
+        text += " promises " + ",".join(f"{shard}:{promised}" for shard, promised in promises.items())
     if granted_epoch:
         text += f" cededEpoch {granted_epoch}"
     if unsharded_databases is not None:
@@ -230,7 +230,7 @@ class SavedState:
     current_epoch: int = 0
     last_vote_epoch: int = 0
     granted_epoch: int = 0
-    successor_epochs: dict[str, int] = field(default_factory=dict)
+    successor_votes: list[tuple[str, str, int]] = field(default_factory=list)
     offers: list[tuple[str, str, int]] = field(default_factory=list)
     durability: tuple[int, bool] | None = None
     """The epoch of the mode and whether it is sync, or None if the file has none."""
@@ -295,8 +295,9 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "cededepoch":
             state.granted_epoch = int(value)
         elif name.lower() == "offers":
-            offers = (entry.split(":") for entry in value.split(","))
-            state.offers = [(source, target, int(offered)) for source, target, offered in offers]
+            state.offers = _read_grants(value)
+        elif name.lower() == "successorvotes":
+            state.successor_votes = _read_grants(value)
         elif name.lower() == "durability":
             epoch, mode = value.split(":")
             state.durability = int(epoch), bool(("async", "sync").index(mode))
@@ -304,8 +305,6 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
             state.sync_sets = [unpack_sync_set(bytes.fromhex(entry)) for entry in value.split(",")]
         elif name.lower() == "promises":
             state.promises = _read_numbers(value)
-        elif name.lower() == "successorepochs":
-            state.successor_epochs = _read_numbers(value)
         elif name.lower() == "wholedatabases":
             epoch, _, databases = value.partition(":")
             state.unsharded_databases = int(epoch), int(databases, 16)
@@ -327,6 +326,10 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif words[-2] != _CHECKSUM.strip() and _CHECKSUM_REMAINS.search(f"{name} {value}"):
             raise ValueError("the checksum itself is damaged")
     return versions
+
+
+def _read_grants(text: str) -> list[tuple[str, str, int]]:
+    return [(source, target, int(epoch)) for source, target, epoch in (entry.split(":") for entry in text.split(","))]
 
 
 def _read_numbers(text: str) -> dict[str, int]:

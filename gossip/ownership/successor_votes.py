@@ -3,83 +3,103 @@
 1. B wins the election to replace A, and crashes before it has announced that. 2. A returns, and a majority agrees with
 its state. 3. A serves for a day. 4. B returns, and its higher epoch undoes that day.
 
-So a voter saves the epoch of its vote for B, and sends that epoch in each PONG to A. The nodes that confirm A include
-one of B's voters. A then needs a higher config epoch, unless each of its replicas answers that it has given up.
+So a voter saves its vote for B, and sends the epoch in each PONG to A until B has answered that it has given up. The
+nodes that confirm A include one of B's voters. While A knows of such a vote, it needs a higher config epoch.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from ..detection.detector import Detector
 from ..model.member import ClusterNode
 from ..model.messages import Message
 from ..model.position import CANDIDATE
 from ..model.view import ClusterView
+from ..state.clock import Clock
 from ..state.outbox import Outbox
+
+
+class _Vote(NamedTuple):
+    primary: ClusterNode
+    epoch: int
+    last_probe_before: int
 
 
 class SuccessorVotes:
     """This node's votes to replace primaries, and the votes of all nodes to replace this node.
 
     Args:
-        saved: The result of `list_epochs` before a restart.
+        saved: The result of `list_votes` before a restart.
     """
 
-    def __init__(self, view: ClusterView, outbox: Outbox, detector: Detector, saved: Mapping[str, int]) -> None:
+    def __init__(
+        self, clock: Clock, view: ClusterView, outbox: Outbox, detector: Detector, saved: Iterable[tuple[str, str, int]]
+    ) -> None:
+        self._clock = clock
         self._view = view
         self._outbox = outbox
         self._detector = detector
         self._myself = view.myself
-        for node in view.nodes.values():
-            node.successor_epoch = saved.get(node.id, 0)
+        self._votes: dict[str, _Vote] = {}
+        """This node's last vote for each candidate, by the candidate's ID."""
+        self._reported: dict[str, int] = {}
+        """The epoch in each voter's last PONG, by the voter's ID."""
         self._dismissed_epoch = 0
-        self._last_probe_before = detector.last_probe
-        self._given_up: set[str] = set()
-        """The IDs of the nodes that were no candidates when they answered a probe after `_last_probe_before`."""
+        for primary_id, candidate_id, epoch in saved:
+            if primary_id in view.nodes:
+                self.record(candidate_id, view.nodes[primary_id], epoch)
 
     @property
     def open_epoch(self) -> int:
         """The latest epoch in which a replica may have replaced this node, or 0."""
-        epoch = self._myself.successor_epoch
-        return epoch if epoch > max(self._dismissed_epoch, self._myself.config_epoch) else 0
+        epoch = max([self._myself.successor_epoch, *self._reported.values()])
+        return epoch if epoch > self._dismissed_epoch else 0
 
-    def list_epochs(self) -> dict[str, int]:
-        """Return the epochs of the votes that may still matter, by the ID of the primary."""
-        return {
-            node.id: node.successor_epoch
-            for node in self._view.nodes.values()
-            if node.successor_epoch > node.config_epoch and node.is_primary
-            if node is not self._myself or self.open_epoch
-        }
+    def list_votes(self) -> list[tuple[str, str, int]]:
+        """Return the primary's ID, the candidate's ID and the epoch of each vote that may still matter."""
+        return [
+            (primary.id, candidate_id, epoch)
+            for candidate_id, (primary, epoch, _) in self._votes.items()
+            if primary.is_primary and primary.config_epoch < epoch and primary.id in self._view.nodes
+        ]
 
-    def record(self, primary: ClusterNode, epoch: int) -> None:
+    def record(self, candidate_id: str, primary: ClusterNode, epoch: int) -> None:
         """Save a vote to replace `primary`."""
+        self._withdraw(candidate_id)
+        self._votes[candidate_id] = _Vote(primary, epoch, self._detector.last_probe)
         primary.successor_epoch = max(primary.successor_epoch, epoch)
         self._outbox.persist()
-        if primary is self._myself:
-            self._last_probe_before = self._detector.last_probe
-            self._given_up.clear()
+
+    def _withdraw(self, candidate_id: str) -> None:
+        if (vote := self._votes.pop(candidate_id, None)) is not None:
+            others = [each.epoch for each in self._votes.values() if each.primary is vote.primary]
+            vote.primary.successor_epoch = max(others, default=0)
+            self._outbox.persist_lazily()
 
     def on_pong(self, sender: ClusterNode, message: Message) -> None:
-        """Take in the sender's vote to replace this node, or its answer that it has given up."""
-        myself, epoch = self._myself, min(message.body[2], message.epoch)
-        if epoch > myself.successor_epoch and epoch > myself.config_epoch and myself.is_primary:
-            self.record(myself, epoch)
-        elif self.open_epoch and message.copy is not None and not message.copy.flags & CANDIDATE:
-            # A winner is no candidate either, but its new record gives it another digest.
-            if sender.agreed == message.body[0] > self._last_probe_before:
-                self._given_up.add(sender.id)
-
-    def dismiss_if_all_have_given_up(self) -> None:
-        """Call `dismiss` if no replica can have won. The caller must know that this node's view is current."""
-        if all(node.id in self._given_up for node in self._view.member_index.replicas_of(self._myself.id)):
-            self.dismiss()
+        """Take in the sender's vote to replace this node, and its answer to this node's vote for it."""
+        probe, epoch = message.body[0], min(message.body[2], message.epoch)
+        if probe != sender.answered:
+            return
+        if epoch > self._myself.config_epoch and self._myself.is_primary:
+            self._reported[sender.id] = epoch
+            self._clock.mark_dirty()
+        elif self._reported:
+            self._reported.pop(sender.id, None)
+        if (vote := self._votes.get(sender.id)) is not None and message.copy is not None:
+            # A winner is no candidate either. But it is known as a primary, or its record gives it another digest.
+            is_replica = sender.agreed == probe > vote.last_probe_before and not sender.is_primary
+            if is_replica and not message.copy.flags & CANDIDATE:
+                self._withdraw(sender.id)
 
     def dismiss(self) -> None:
-        """Disregard the votes so far, because their candidate has given up."""
-        self._dismissed_epoch = self._myself.successor_epoch
+        """Disregard the votes so far to replace this node, because their candidate has cancelled its failover."""
+        self._dismissed_epoch = max(self._dismissed_epoch, self.open_epoch)
 
     def forget(self) -> None:
-        """Forget the votes to replace this node, whose epochs start again (CLUSTER RESET HARD)."""
+        """Forget all votes, because the epochs start again (CLUSTER RESET HARD)."""
+        self._votes.clear()
+        self._reported.clear()
         self._myself.successor_epoch = self._dismissed_epoch = 0

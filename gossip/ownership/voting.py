@@ -60,7 +60,7 @@ class Voter:
         self._myself = view.myself
         self.saved_offer_epoch = saved.granted_epoch if saved is not None else 0
         """The epoch of a slot handoff that was unfinished when this node last stopped."""
-        self.successors = SuccessorVotes(view, outbox, detector, saved.successor_epochs if saved is not None else {})
+        self.successors = SuccessorVotes(clock, view, outbox, detector, saved.successor_votes if saved else [])
         self._restarted = restarted
         self._votes: dict[int, str] = {}
         self._floor = self._view.last_vote_epoch
@@ -167,7 +167,7 @@ class Voter:
         if has_resumed or not self._may_vote(sender, epoch, primary, manual=manual):
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, max(self._floor, primary.reserved_epoch), False))
             return
-        self.successors.record(primary, epoch)
+        self.successors.record(sender.id, primary, epoch)
         self.vote_for_replica(epoch, sender, primary)
         self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,), mode)
         self._outbox.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")

@@ -782,7 +782,7 @@ def in_successor_votes(method: str, old: str, new: str) -> Edit:
 
 
 REPORTED_VOTES = {"reporting votes to the primary": in_successor_votes("on_pong", "message.body[2]", "0")}
-SAVED_VOTES = {"saving those votes": in_successor_votes("__init__", "saved.get(node.id, 0)", "0")}
+SAVED_VOTES = {"saving those votes": in_successor_votes("__init__", "in saved:", "in ():")}
 
 
 def elect_unannounced(stage: Stage) -> list[Node]:
@@ -824,12 +824,28 @@ def test_primary_is_replaced_while_its_own_probes_are_answered(stage: Stage) -> 
     stage.sleep(2)
 
 
-@history({}, shards=1, is_sync=False)
+@history({}, shards=1, replicas=5, is_sync=False)
 def test_half_of_the_voters_keep_serving_after_an_election_that_cannot_be_won(stage: Stage) -> None:
-    stage.add_witnesses(4, at=stage.nodes[0])
     a, b, _, *others = stage.nodes
     stage.kill(*others)
     stage.force_failover(b)
     stage.wait_for(lambda: not a.core.health.ok)
-    stage.wait_for(lambda: a.core.health.ok)
-    assert is_primary(a)
+    stage.wait_for(lambda: a.core.health.ok and not b.core.election.is_busy)
+    stage.sleep(1)
+    stage.kill(a)
+    stage.start(a)
+    stage.wait_for(lambda: a.is_ready and a.core.health.ok)
+
+
+@history({}, is_sync=False)
+def test_failed_election_does_not_delay_a_later_restart(stage: Stage) -> None:
+    a, _, c, d = stage.nodes
+    stage.isolate(a)
+    stage.isolate(d)
+    stage.force_failover(c)
+    stage.wait_for(lambda: not c.core.election.is_busy)
+    stage.heal()
+    stage.sleep(2)
+    stage.kill(a, c, d)
+    stage.start(a)
+    stage.wait_for(lambda: a.is_ready and a.core.health.ok)
