@@ -434,6 +434,9 @@ class OutgoingMigration:
         return self._save is None or self._save.is_done
 
     def _request_save(self) -> None:
+        # 1. A write is queued. 2. This shard saves it. 3. SAVE overtakes it, so the target claims it unsaved.
+        while pipeline := self._tail.pop():
+            self._send(pipeline)
         self._save = _SaveRequest(self._tail.written_bytes, self._shard_saves)
         self._send_save(self._save)
 

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 from hiredis import ReplyError
-from pyredis_cluster.node.cluster.migration import migrations, outgoing
+from pyredis_cluster.node.cluster.migration import migrations, outgoing, tail
 from pyredis_cluster.node.cluster.migration.job import JobState
 from pyredis_cluster.node.execution.pausing import FOREVER_MS, PausePurpose
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
@@ -80,6 +80,22 @@ def test_persistent_source_serves_writes_until_the_target_has_saved(world: World
         if proxy.read() and outcome != "no answer in time":
             proxy.answer(b"OK")
     assert outcome in proxy.job.message
+
+
+@on_cluster()
+def test_save_does_not_overtake_queued_writes(world: World) -> None:
+    outgoing.HANDOFF_BACKLOG_BYTES, outgoing.WINDOW_BYTES, tail.PIPELINE_BYTES = 200, 1, 1
+    target, source = world.nodes
+    source.call("CONFIG", "SET", "save", "3600 1")
+    source.call("SET", "{a}large", bytes(range(256)))
+    proxy = Proxy(world)
+    proxy.forward()
+    snapshot = proxy.read()
+    for name in "{a}first", "{a}second":
+        source.call("SET", name, 1)
+    proxy.forward(*snapshot)
+    proxy.forward_until(b"SAVE")
+    assert target.data.keyspace.count_in_slot(SLOT) == 3
 
 
 @on_cluster()
