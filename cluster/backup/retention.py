@@ -68,7 +68,10 @@ def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
     """
     has_counts = all(len(each.key_counts) == len(each.shards) for each in (new, old))
     before, after = (_measure_shards(each, in_keys=has_counts) for each in (old, new))
-    return sum(after.values()) >= share * sum(before.values()) and all(
+    # The heirs of a lost shard's slots have keys of their own, so only the total shows that loss.
+    merged = [size for slots, size in before.items() if size and slots not in after and len(after) < len(before)]
+    total = sum(before.values())
+    return total - sum(after.values()) <= (1 - share) * min([total, *merged]) and all(
         sum(after[other] for other in after if other & slots) >= share * size for slots, size in before.items()
     )
 
