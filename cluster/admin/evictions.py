@@ -101,7 +101,7 @@ def hold_eviction(topology: Topology, primaries: Iterable[Member], *, allows_evi
     """Keep shards from evicting for a step that lasts as long as their connections, or else let them evict."""
     command = "CLIENT", "HOLD-EVICTION", "OFF" if allows_eviction else "ON"
     for primary in (each for each in primaries if each.is_pyredis):
-        for replica in topology.replicas_of(primary.node_id):  # One with `replica-ignore-maxmemory no` evicts too.
+        for replica in topology.replicas_of(primary.node_id):
             with suppress(NodeRefused, NodeUnreachable):
                 replica.connection.call(*command)
         try:

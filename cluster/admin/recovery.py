@@ -28,7 +28,21 @@ def choose_successor(topology: Topology, node_id: str, mode: str | None, *, allo
         require_allowed(_list_forced_losses(topology, replica, mode), allowed)
     if primary := topology.members.get(replica.myself.primary_id or ""):
         require_allowed(list_promotion_losses(replica, primary), allowed)
+    if mode != "TAKEOVER" and replica.is_pyredis:
+        _require_majority(topology, replica)
     return replica
+
+
+def _require_majority(topology: Topology, replica: Member) -> None:
+    """Reject an election that cannot be won, because each attempt stops the primary's writes."""
+    voters = [view for view in replica.views.values() if "learner" not in view.flags]
+    down = [view for view in voters if view.flags & {"fail", "pfail"} and view.node_id not in topology.members]
+    if 2 * len(down) >= len(voters):
+        names = ", ".join(sorted(topology.name_of(view.node_id) for view in down))
+        raise OperatorError(
+            f"{replica.address} cannot win an election, because {len(down)} of the {len(voters)} voters are down. "
+            f"Start {names} first, or run `check` for other remedies."
+        )
 
 
 def _list_forced_losses(topology: Topology, replica: Member, mode: str) -> Iterator[Loss]:

@@ -163,7 +163,8 @@ def load_snapshots(
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
-    require_no_evictions(layout.primaries)
+    if Risk.EVICTION not in allowed:
+        require_no_evictions(layout.primaries)
     return warnings + [
         f"{snapshot.name} has module data outside of keys, which was skipped. Create any search indexes again."
         for snapshot in snapshots

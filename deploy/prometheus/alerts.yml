@@ -253,7 +253,7 @@ groups:
       kind: memory_limit_raised
       severity: warning
     annotations:
-      summary: A cache stays over its maxmemory after an operator's step, a failover or a restart
+      summary: A cache stays over its maxmemory after an operator's step
       remedy: Raise maxmemory, add shards, or accept the loss with `config set maxmemory LIMIT --allow-eviction`.
   - alert: PyredisSlowDisk
     expr: redis_findings{kind="slow_disk"} > 0

@@ -178,7 +178,7 @@ class Kind(Enum):
         "Log in as a user who may run CATALOG STATUS, ACL LIST and CONFIG GET.",
     )
     MEMORY_LIMIT_RAISED = (
-        "warning", "node", "A cache stays over its maxmemory after an operator's step, a failover or a restart",
+        "warning", "node", "A cache stays over its maxmemory after an operator's step",
         "Raise maxmemory, add shards, or accept the loss with `config set maxmemory LIMIT --allow-eviction`.",
     )
     SLOW_DISK = (

@@ -17,13 +17,9 @@ Task = Iterator[object]
 
 
 class Tasks:
-    """Advances each task at least once per event-loop iteration, and further while the time slice lasts.
+    """Advances each task at least once per event-loop iteration, and further while the time slice lasts."""
 
-    `on_idle` is called when the last task has ended.
-    """
-
-    def __init__(self, reactor: Reactor, journal: Journal, on_idle: Callable[[], None]) -> None:
-        self._on_idle = on_idle
+    def __init__(self, reactor: Reactor, journal: Journal) -> None:
         self._reactor = reactor
         self._journal = journal
         self._running: dict[Task, tuple[object, Callable[[], None]]] = {}
@@ -49,8 +45,6 @@ class Tasks:
                 break
         if self._running:
             self._reactor.continue_later(self)
-        else:
-            self._on_idle()
 
     def _step(self, task: Task) -> None:
         try:

@@ -130,8 +130,7 @@ class DataNode(Server):
             context, self._create_runner("SCRIPT KILL"), self._create_runner("FUNCTION KILL")
         )
         self.keyspace_events = KeyspaceEvents(context, self.dispatcher, self.pubsub)
-        # Under constant writes, indexing is idle only for moments, which cron would miss.
-        self.module_tasks: Tasks = Tasks(self.reactor, self.journal, lambda: self.eviction.review_hold())
+        self.module_tasks: Tasks = Tasks(self.reactor, self.journal)
         self.observers: Observers = Observers(
             self.keyspace, self.module_tasks, self.blocking, modules.observer_types, lambda: self.eviction.is_overrun()
         )
@@ -218,7 +217,7 @@ class DataNode(Server):
             self._not_counted_bytes,
             lambda: None if self._migrations is None else self._migrations.reject_incoming(),
             self.observers.on_key_evicted,
-            EvictionHold(context, self._is_receiving_keys, self._is_memory_settling),
+            EvictionHold(context, self._is_memory_settling),
         )
         self.reclaimer = Reclaimer(
             context,
@@ -235,13 +234,10 @@ class DataNode(Server):
         self.tasks += [self.reclaimer.run, self.reclaimer.run_defragmenter]
         self.cron.append(self.eviction.cron)
 
-    def _is_receiving_keys(self) -> bool:
-        is_loading = self.state.is_loading or self.replication.async_loading
-        return is_loading or (self._migrations is not None and self._migrations.has_incoming())
-
     def _is_memory_settling(self) -> bool:
-        is_purging = self._migrations is not None and self._migrations.purge.is_active
-        return is_purging or self.context.expiry_rule.is_halted or self.observers.count_tasks() > 0
+        is_loading = self.state.is_loading or self.replication.async_loading
+        is_receiving = self._migrations is not None and self._migrations.has_foreign_keys()
+        return is_loading or is_receiving or self.observers.count_tasks() > 0
 
     def _watch_clock(self, clock: ControlledClock) -> ClockJumps:
         jumps = ClockJumps(clock, self.keyspace, self.blocking, self.reclaimer, self.observers)
@@ -539,7 +535,6 @@ class DataNode(Server):
         self.eviction.check_limit()
         if self._cluster is not None:
             self._data_effects.on_data_loaded()
-        self.eviction.review_hold()  # Count the keys before applications add any.
 
     def request_shutdown(self, options: ShutdownOptions) -> bool:
         return self.shutdown.request(options)

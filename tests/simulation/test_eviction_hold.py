@@ -158,18 +158,6 @@ def test_node_that_was_down_evicts_only_if_the_last_change_allows_it(world: Worl
     assert count_keys(node) == (2 not in allowed)
 
 
-def simulate_exact_memory(node: Node, extra_bytes: int = 0) -> None:
-    simulate_memory(node, lambda: extra_bytes)
-    node.data.allocated.latest = node.data.allocated.measure
-
-
-def promote(world: World, replica: Node) -> None:
-    replica.call("CLUSTER", "FAILOVER")
-    wait_for(world, lambda: not replica.data.state.is_replica)
-    settle(world)
-    world.scheduler.sleep(1)
-
-
 @in_cache(shards=1, replicas=2, persistence="always")
 def test_replica_that_missed_a_step_keeps_its_keys_when_promoted(world: World) -> None:
     primary, replica, _ = world.nodes
@@ -181,48 +169,10 @@ def test_replica_that_missed_a_step_keeps_its_keys_when_promoted(world: World) -
     settle(world)
     world.scheduler.sleep(1)
     simulate_memory(replica)
-    promote(world, replica)
+    replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: not replica.data.state.is_replica)
+    world.scheduler.sleep(1)
     assert count_keys(replica) == KEYS
     replica.call("SET", "new", 1)
     world.scheduler.sleep(1)
     assert KEYS - 1 <= count_keys(replica) <= KEYS
-
-
-@in_cache(shards=1, replicas=1)
-def test_overhead_of_replicas_does_not_add_up_over_failovers(world: World) -> None:
-    def write(node: Node, prefix: int) -> None:
-        for number in range(2 * KEYS):
-            node.call("SET", f"{prefix}:{number}", 1)
-        settle(world)
-
-    overhead_bytes = 5 * KEY_BYTES
-    world.nodes[0].call("CATALOG", "SET", "maxmemory", LIMIT_BYTES)
-    for node in world.nodes:
-        simulate_exact_memory(node)
-    write(world.nodes[0], 0)
-    for failover in range(1, 5):
-        node = world.nodes[failover % 2]
-        simulate_exact_memory(node, overhead_bytes)
-        promote(world, node)
-        assert node.data.eviction.hold.raised_limit_bytes <= LIMIT_BYTES + overhead_bytes
-        simulate_exact_memory(node)
-        write(node, failover)
-        assert LIMIT_BYTES - 2 * KEY_BYTES <= KEY_BYTES * count_keys(node) <= LIMIT_BYTES
-
-
-@in_cache(shards=1, replicas=1)
-def test_full_cache_accepts_writes_while_it_indexes_after_a_failover(world: World) -> None:
-    primary, replica = world.nodes
-    primary.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC")
-    primary.call("CATALOG", "SET", "maxmemory", LIMIT_BYTES)
-    for node in world.nodes:
-        simulate_exact_memory(node)
-    for number in range(2 * KEYS):
-        primary.call("HSET", number, "n", number)
-    settle(world)
-    keys = count_keys(replica)
-    replica.data.observers.count_tasks = lambda: 1
-    promote(world, replica)
-    for number in range(2 * KEYS):
-        replica.call("HSET", f"new{number}", "n", number)
-    assert keys <= count_keys(replica) <= keys + 1

@@ -10,13 +10,14 @@ import click
 from pyredis_cluster.node.cluster.catalog.model import USERS
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.config.table import SECRET_LINES, is_per_node
+from pyredis_cluster.node.execution.memory.eviction_hold import LIMIT_SETTINGS
 
 from ..._util import interrupts
 from ..._util.terminal import counted
 from ...admin.acl import apply_users, find_password, read_users
 from ...admin.catalog import encode_allowed, list_revocation_losses, read_status, set_entries
 from ...admin.durability import wait_for_aof
-from ...admin.evictions import list_setting_losses
+from ...admin.evictions import hold_eviction, list_setting_losses
 from ...admin.losses import Risk, require_allowed
 from ...admin.settings import apply_settings, canonical_name, is_node_local, persist_settings, read_settings
 from ...admin.topology import Member, Topology, on_each
@@ -112,6 +113,8 @@ def change_values(
         first, version = next(iter(topology.members.values())), 0
         with interrupts.deferred():
             if first.is_standalone:
+                if values.keys() & LIMIT_SETTINGS:  # Otherwise CONFIG SET would shrink a server with a raised limit.
+                    hold_eviction(topology, [first], allows_eviction=Risk.EVICTION in allowed)
                 _change_standalone(target, first, values)
             elif [*values] == [_MODE]:
                 apply_settings(first.connection, values)

@@ -199,7 +199,8 @@ def import_command(
             with cluster.read() as layout:
                 hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
                 IndexCopier(servers, cluster, databases, partial(operator.console.print, markup=False)).copy()
-        require_no_evictions(primaries)
+        if Risk.EVICTION not in allowed:
+            require_no_evictions(primaries)
 
 
 def _load(

@@ -2,16 +2,31 @@
 
 from __future__ import annotations
 
+from functools import cache
 from itertools import count
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from ...host.allocated import LibraryMemory
 from ..handshake import ChannelError, Handshake, receive_exactly
 from .model import SIZE_MAX_BYTES, pack, unpack
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 _NONCE_BYTES: Final = 12
 _HEADER_BYTES: Final = 4
 _FRAME_MAX_BYTES: Final = 3 * SIZE_MAX_BYTES
 """Enough for both parts of a full catalog, and its history."""
+
+
+@cache
+def _import_cipher() -> type[AESGCM]:
+    """Many nodes never need this large library, and no key may be evicted for it."""
+    with LibraryMemory.measure():
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        AESGCM(bytes(32))  # OpenSSL initializes itself on first use.
+    return AESGCM
 
 
 class Channel:
@@ -26,10 +41,8 @@ class Channel:
     """
 
     def __init__(self, handshake: Handshake, boot: int) -> None:
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # Many nodes never need this large library.
-
         self._stream = handshake.stream
-        self._cipher = AESGCM(handshake.derive_key())
+        self._cipher = _import_cipher()(handshake.derive_key())
         self._nonces = (number.to_bytes(_NONCE_BYTES) for number in count())
         self._responder = b"%d" % boot
 

@@ -463,9 +463,9 @@ class Migrations:
         for found in [*self._incoming.values()]:
             found.release_replies()
 
-    def has_incoming(self) -> bool:
-        """Return whether keys of other nodes' slots are arriving."""
-        return bool(self._incoming)
+    def has_foreign_keys(self) -> bool:
+        """Return whether keys of other nodes' slots are arriving or being purged."""
+        return bool(self._incoming) or self.purge.is_active
 
     def reject_incoming(self) -> None:
         """Fail all incoming jobs, because memory is over the limit and no other key can be evicted."""

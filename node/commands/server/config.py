@@ -52,7 +52,6 @@ def config_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     )
     if any(as_text(name).lower() in LIMIT_SETTINGS for name in args[2::2]):
         server.eviction.hold.end()
-        server.eviction.check_limit()
     return OK
 
 

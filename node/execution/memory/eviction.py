@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import islice
 from sys import getsizeof
 
 from ...host.allocated import Allocated, LibraryMemory, buffer_bytes
@@ -35,7 +34,7 @@ from ..dispatch.dispatcher import Dispatcher
 from ..observability.latency import LatencyMonitor
 from .client_eviction import ClientEviction
 from .defrag import Defragmenter
-from .eviction_hold import OVERRUN_SHARE, EvictionHold, Phase
+from .eviction_hold import FULL_MIN_BYTES, EvictionHold
 from .eviction_pool import POLICIES, Candidates, rank_policy
 
 STEP_NS_PER_TENACITY = 50_000
@@ -57,6 +56,9 @@ LARGE_BYTES = 1 << 20
 
 SLACK_SHARE = 2048
 """Eviction continues to 1/2048 below the limit, so that it need not resume after every write."""
+
+OVERRUN_SHARE = 20
+"""Background work may exceed the limit by 1/20, so that a full node or its replica can rebuild the indexes it had."""
 
 GROWTH_PER_INPUT_BYTE = 8
 """An upper bound of the memory that small values take per byte of input."""
@@ -150,7 +152,7 @@ class Eviction:
         self._limit = limit_bytes, rank = config.maxmemory, rank_policy(config.maxmemory_policy)
         if limit_bytes and (not old_bytes or limit_bytes < old_bytes or rank > old_rank):
             self.hold.begin()  # CONFIG SET ends the hold at once, to evict as Redis does.
-            self.review_hold()
+            self._review_hold()
 
     def _set_metric(self, metric: AccessMetric | None) -> None:
         self.accesses = (
@@ -168,27 +170,30 @@ class Eviction:
     def cron(self) -> None:
         if self.accesses is not None:
             self.accesses.tracks_reads = not self._state.shares_memory
-        if self.hold.phase is not Phase.OFF and self._may_measure():
-            self._advance_hold()
+        if self._may_measure():
+            self._review_hold()
+        if self._over_bytes > 0 and self._policy.evicts:
+            self.hold.save()
 
     def on_role_change(self) -> None:
-        """Keep the data that this node has replicated, whatever its size."""
-        self.hold.begin()
-        self.review_hold()
+        """Keep a promoted replica from shrinking if it is far over the limit, as after a step that it has missed."""
+        if self._config.maxmemory and self._policy.evicts and not self._state.is_replica:
+            self._measure()
+            if self._over_bytes > max(self._config.maxmemory // OVERRUN_SHARE, FULL_MIN_BYTES):
+                self.hold.begin()
 
-    def review_hold(self) -> None:
-        """Check whether an active hold is over, without waiting for `cron`."""
-        if self.hold.is_active():
-            self._advance_hold()
-
-    def _advance_hold(self) -> None:
-        phase = self.hold.phase
-        if self._config.maxmemory and self._policy.evicts and not self._is_follower():
-            self.hold.review(self._config.maxmemory, self._measure)
+    def _review_hold(self, *, is_for_write: bool = False) -> None:
+        if (is_for_write and not self.hold.is_active()) or not self.hold.needs_review():
+            return
+        if LibraryMemory.reserved_bytes:
+            return  # While a library loads, its reserve would make the data seem to fit.
+        if self._config.maxmemory and self._policy.evicts:
+            self._measure()
+            self.hold.review(self._config.maxmemory, self._over_bytes, is_for_write=is_for_write)
         else:
             self.hold.end()
-        if self.hold.phase is not phase and self._config.maxmemory:
-            self.check_limit()
+        if is_for_write:
+            self._measure()  # The limit may have changed.
 
     # Measuring
 
@@ -207,8 +212,7 @@ class Eviction:
                 transient_bytes += connection.parser.held_max_bytes
         return transient_bytes + LibraryMemory.reserved_bytes
 
-    def _measure(self) -> int:
-        """Update the measurements, and return the distance from `maxmemory`."""
+    def _measure(self) -> None:
         began_ns = HOST.monotonic_ns()
         limit_bytes = self._config.maxmemory
         self._input_bytes, self._measured_marker = self.stats.net_input_bytes, self._deletion_marker()
@@ -216,8 +220,8 @@ class Eviction:
         over_bytes = self.allocated.measure() - limit_bytes if limit_bytes else 0
         self._excluded_bytes = self.not_counted_bytes() + self._transient_bytes() if over_bytes > 0 else 0
         self._over_bytes = over_bytes = over_bytes - self._excluded_bytes
-        if over_bytes > 0:
-            over_bytes -= self.hold.allowance_bytes(limit_bytes)
+        if self.hold.raised_limit_bytes > limit_bytes:
+            over_bytes -= self.hold.raised_limit_bytes - limit_bytes
         self._excess_bytes = over_bytes + limit_bytes // SLACK_SHARE if over_bytes > 0 else 0
         now_ms = self.context.clock.monotonic_ms
         if over_bytes > 0:
@@ -227,7 +231,6 @@ class Eviction:
             self._exceeded_since_ms = 0
         ended_ns = HOST.monotonic_ns()
         self._next_measurement_ns = ended_ns + MEASUREMENT_INTERVAL_FACTOR * (ended_ns - began_ns)
-        return self._over_bytes
 
     def _may_measure(self) -> bool:
         return HOST.monotonic_ns() >= self._next_measurement_ns
@@ -239,11 +242,10 @@ class Eviction:
 
     def _applies(self) -> bool:
         """Return whether the limit applies, which it does not while loading, paused or halted, or on a replica."""
-        is_stopped = self.blocking.pauses.active or self.context.expiry_rule.is_halted
-        return not (self._state.is_loading or is_stopped or self._is_follower())
-
-    def _is_follower(self) -> bool:
-        return self._state.is_replica and self._config.replica_ignore_maxmemory
+        is_follower = self._state.is_replica and self._config.replica_ignore_maxmemory
+        return not (
+            self._state.is_loading or is_follower or self.blocking.pauses.active or self.context.expiry_rule.is_halted
+        )
 
     def _may_evict(self) -> bool:
         """Return whether keys may be evicted now, which they may not during a script or transaction."""
@@ -274,12 +276,12 @@ class Eviction:
 
     def _make_room(self, more_bytes: int) -> bool:
         """Return whether `more_bytes` may be allocated. If they exceed the limit, later commands evict for them."""
-        allowed_bytes = self._config.maxmemory + self.hold.allowance_bytes(self._config.maxmemory) - more_bytes
+        allowed_bytes = self._config.maxmemory - more_bytes
         if self.allocated.latest() > allowed_bytes:
             allowed_bytes += self.not_counted_bytes()  # This walks the backlog, so it is skipped while there is room.
         if self.allocated.latest() <= allowed_bytes:
             return True
-        self.review_hold()
+        self._review_hold(is_for_write=True)
         if not self._may_evict() or self._has_candidates():
             self._set_admission_check(True)
             return True
@@ -301,12 +303,8 @@ class Eviction:
 
     # Evicting
 
-    def _must_free(self) -> bool:
-        return self._excess_bytes > 0 or (self._over_bytes > 0 and self.hold.count_added_keys() > 0)
-
     def _has_candidates(self) -> bool:
-        is_held = self.hold.is_active() and not self.hold.count_added_keys()
-        return self._candidates is not None and not is_held and self._candidates.has_any()
+        return self._candidates is not None and not self.hold.is_active() and self._candidates.has_any()
 
     def evict_if_needed(self) -> None:
         """If memory may be over the limit, evict for up to one step per write of this iteration."""
@@ -323,7 +321,7 @@ class Eviction:
             self.client_eviction.check_limit()  # clients over their limit are evicted before any key
             self._measure()
         self._set_admission_check(
-            self._must_free() and self._may_evict() and not self._free_memory(self._step_ns(max(1, writes)))
+            self._excess_bytes > 0 and self._may_evict() and not self._free_memory(self._step_ns(max(1, writes)))
         )
 
     def step(self, duration_ns: int) -> bool:
@@ -357,8 +355,6 @@ class Eviction:
         began_ns, has_time = HOST.monotonic_ns(), start_time_slice(duration_ns)
         lazy_free = self.lazy_free
         evicted = self.evicted_keys
-        if self.hold.phase is not Phase.OFF:
-            self._evict_for_added_keys(has_time)
         while self._excess_bytes > 0:
             if lazy_free.is_busy:
                 lazy_free.step(has_time)
@@ -373,16 +369,7 @@ class Eviction:
             # During admission, a listener's writes would count as the command's. The dispatcher serves the keys then.
             if self._keyspace.ready and self.dispatcher.caller is None:
                 self.blocking.serve_ready()
-        return not self._must_free()
-
-    def _evict_for_added_keys(self, has_time: Callable[[], bool]) -> None:
-        """Evict one key for each that was added during the hold, while memory is over `maxmemory`."""
-        while self._candidates is not None and self._over_bytes > 0 and (count := self.hold.count_added_keys()):
-            self._excess_bytes = self._over_bytes
-            has_more = self.evict(islice(self._candidates, count), has_time)
-            self._measure()
-            if not has_more or not has_time():
-                return
+        return self._excess_bytes <= 0
 
     def evict(self, keys: Iterable[tuple[Database, bytes]], has_time: Callable[[], bool]) -> bool:
         """Evict until enough is freed, time is up or a value awaits lazy freeing. Return False if keys run out."""
@@ -430,10 +417,10 @@ class Eviction:
             return None
         if self.check_request_size(command, args) is not None:
             return OOM
-        self.review_hold()
+        self._review_hold(is_for_write=True)
         if self._may_measure():
             self._measure()
-        if not self._must_free() or (self._may_evict() and self._free_memory(self._step_ns())):
+        if self._excess_bytes <= 0 or (self._may_evict() and self._free_memory(self._step_ns())):
             return None
         if self._has_candidates():
             return None

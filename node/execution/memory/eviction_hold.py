@@ -1,24 +1,24 @@
-"""The rule that a node evicts only for what applications add, and shrinks to `maxmemory` only when told to.
+"""The rule that keeps an operator's step from evicting keys.
 
 A tool cannot know that its step fits, because other steps and index builds change the memory after it has looked:
 
 1. `reshard` finds that the keys fit. 2. `apply` finds that the target fits into a lower limit. 3. The keys arrive.
 
-Nor can a node know why the data that it has loaded or replicated is too large:
-
-1. A replica is down. 2. `restore` overfills its primary. 3. The replica catches up. 4. It is promoted.
-
-So a hold begins with a step, a tighter limit, a promotion or the start of a cluster node. Nothing about it is saved or
-replicated. If the data turns out not to fit, the node's size becomes its limit.
+So a step that adds data or tightens the limit puts eviction on hold, and the node then behaves as under `noeviction`.
+The hold never rejects a write once the step is over. If the data does not fit then, the node's size becomes its limit,
+so that a write evicts only what it adds. That lasts until the data fits or an operator accepts the loss, also across
+a restart.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from enum import Enum, auto
+from contextlib import suppress
+from pathlib import PurePath
 from typing import Final
 
-from ...host.allocated import LibraryMemory
+from ...host.files import write_atomically
+from ...host.system import HOST
 from ..client import Client
 from ..context import NodeContext
 
@@ -28,103 +28,66 @@ FULL_SHARE: Final = 100
 FULL_MIN_BYTES: Final = 256 << 10
 """A node is merely full if it is within 1/100 of its limit, or within this many bytes."""
 
-OVERRUN_SHARE: Final = 20
-"""Background work may exceed the limit by 1/20, so that a full node or its replica can rebuild the indexes it had."""
-
-
-class Phase(Enum):
-    """`begin` leads to the first phase and `end` to the last. `review` moves only forward."""
-
-    RECEIVING = auto()
-    """Keys are arriving. Nothing is evicted, and writes get OOM over `maxmemory`."""
-    SETTLING = auto()
-    """The size is not known yet. Only added keys cause eviction, and writes get OOM beyond the overrun."""
-    RAISED = auto()
-    """The data did not fit. Added keys cause eviction, and so does growth beyond the raised limit."""
-    OFF = auto()
-
 
 class EvictionHold:
-    """How far a node may stay over `maxmemory`.
+    """Whether eviction is on hold.
 
     Args:
-        is_receiving: Returns whether keys are being loaded or migrated to this node.
-        is_settling: Returns whether the node's size may still change without a write, as by indexing.
+        is_settling: Returns whether keys are still being loaded, migrated, purged or indexed.
 
     Attributes:
         tools: The connections of the tools whose steps are running.
-        raised_limit_bytes: The limit that replaces `maxmemory` in the phase RAISED, and otherwise 0.
+        raised_limit_bytes: The limit that replaces `maxmemory` after a step that did not fit, or 0.
     """
 
-    def __init__(self, context: NodeContext, is_receiving: Callable[[], bool], is_settling: Callable[[], bool]) -> None:
+    def __init__(self, context: NodeContext, is_settling: Callable[[], bool]) -> None:
         self.tools: set[Client] = set()
-        # A standalone server's config file is as direct an order to shrink as CONFIG SET.
-        self.phase = Phase.RECEIVING if context.config.cluster_enabled else Phase.OFF
-        self.raised_limit_bytes = 0
-        self._keyspace, self._expiry_rule = context.keyspace, context.expiry_rule
-        self._is_receiving, self._is_settling = is_receiving, is_settling
-        self._received_keys = 0
-        self._reviewed_dirty: int | None = None
+        self._expiry_rule = context.expiry_rule
+        self._is_settling = is_settling
+        self._marker = PurePath(HOST.absolute(PurePath(f"{context.config.dbfilename}.eviction-hold")))
+        self._has_begun = self._is_saved = HOST.exists(self._marker)
+        self._has_fit, self.raised_limit_bytes = False, 0
 
     def begin(self, tool: Client | None = None) -> None:
         """Put eviction on hold, for at least as long as `tool` stays connected."""
-        self._become(Phase.RECEIVING)
+        self._has_begun, self._has_fit, self.raised_limit_bytes = True, False, 0
         if tool is not None:
             self.tools.add(tool)
 
     def end(self) -> None:
-        """Let the node shrink to `maxmemory`, unless a step is running."""
-        self._become(Phase.RECEIVING if self._is_step_running() else Phase.OFF)
+        """Let the node evict again, unless a step is running."""
+        self._has_begun, self.raised_limit_bytes = self._is_step_running(), 0
+        if self._is_saved and not self._has_begun:
+            self._is_saved = False
+            with suppress(OSError):  # The next start then ends the hold once the data fits.
+                HOST.unlink(self._marker)
 
-    def _become(self, phase: Phase) -> None:
-        self.phase, self.raised_limit_bytes, self._reviewed_dirty = phase, 0, None
+    def save(self) -> None:
+        """Make a hold outlast a restart. After a disk error, the next call tries again."""
+        if not self._is_saved and self._has_begun:
+            with suppress(OSError):
+                write_atomically(self._marker, [b"While this file exists, the node does not shrink to maxmemory.\n"])
+                self._is_saved = True
 
     def is_active(self) -> bool:
-        """Return whether growth must not cause eviction."""
+        """Return whether no key may be evicted."""
         if self._expiry_rule.is_importing:
             self.begin()
-        return self.phase in _ACTIVE
+        return self._has_begun and not self.raised_limit_bytes
 
-    def review(self, limit_bytes: int, measure_over_bytes: Callable[[], int]) -> None:
-        """Move on as far as possible."""
-        if self.phase is Phase.RECEIVING and not self._is_step_running() and not self._is_receiving():
-            self.phase, self._received_keys = Phase.SETTLING, self._count_keys()
-        # While a library loads, its reserve would make the data seem to fit.
-        if self.phase not in _COUNTING or self._is_settling() or LibraryMemory.reserved_bytes:
-            return
-        if (over_bytes := measure_over_bytes()) <= _margin_bytes(limit_bytes):
-            self._become(Phase.OFF)
-            self._reviewed_dirty = self._keyspace.dirty
-        elif self.phase is Phase.SETTLING and not self.count_added_keys():  # Those are evicted first.
-            self.phase, self.raised_limit_bytes = Phase.RAISED, limit_bytes + over_bytes
-            self._reviewed_dirty = self._keyspace.dirty
+    def needs_review(self) -> bool:
+        """Return whether the hold has outlasted its step."""
+        is_held = self.is_active() or self.raised_limit_bytes > 0
+        return is_held and not self._is_step_running() and (self._has_fit or not self._is_settling())
 
-    def allowance_bytes(self, limit_bytes: int) -> int:
-        """Return by how much the node may exceed `maxmemory` before it evicts or rejects writes."""
-        if self.phase is Phase.SETTLING:
-            return limit_bytes // OVERRUN_SHARE
-        # Until the first write, a full node must not evict for its margin, or for the connection of a tool.
-        idle_bytes = 2 * _margin_bytes(limit_bytes) if self._keyspace.dirty == self._reviewed_dirty else 0
-        return max(0, self.raised_limit_bytes - limit_bytes) + idle_bytes
-
-    def count_added_keys(self) -> int:
-        """Return how many keys a node over `maxmemory` must evict to have no more than it received."""
-        # A limit in bytes alone would ratchet up: 1. A promoted replica has some overhead, which becomes part of its
-        # limit. 2. The overhead is freed, and new keys take its place. 3. The next replica has them, and its overhead.
-        if self.phase not in _COUNTING or self._is_step_running():
-            return 0
-        return max(0, self._count_keys() - self._received_keys)
-
-    def _count_keys(self) -> int:
-        return sum(database.size for database in self._keyspace.databases)
+    def review(self, limit_bytes: int, over_bytes: int, *, is_for_write: bool) -> None:
+        """End the hold or raise the limit. A full node waits for a write, or a tool's connection could evict keys."""
+        margin_bytes = max(limit_bytes // FULL_SHARE, FULL_MIN_BYTES)
+        self._has_fit |= over_bytes <= margin_bytes  # Any later growth is not the step's.
+        if self._has_fit and (is_for_write or self.raised_limit_bytes or over_bytes <= -margin_bytes):
+            self.end()
+        elif is_for_write:
+            self.raised_limit_bytes = limit_bytes + over_bytes
 
     def _is_step_running(self) -> bool:
         return bool(self.tools) or self._expiry_rule.is_importing
-
-
-_ACTIVE: Final = Phase.RECEIVING, Phase.SETTLING
-_COUNTING: Final = Phase.SETTLING, Phase.RAISED
-
-
-def _margin_bytes(limit_bytes: int) -> int:
-    return max(limit_bytes // FULL_SHARE, FULL_MIN_BYTES)

@@ -48,6 +48,15 @@ def test_destroy_shows_the_number_of_keys(options: tuple[object, ...]) -> None:
     assert "unknown number" in run("destroy", answer="n\n").output
 
 
+@pytest.mark.parametrize("flags", [(), ("--force",)])
+def test_failover_is_refused_without_a_majority(flags: tuple[str, ...]) -> None:
+    create("--nodes", 4, "--replicas", 3)
+    _, replica, *others = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
+    succeed("stop", *(node.port for node in others))
+    wait_until(lambda: "2 of the 4 voters" in run("failover", replica.port, "--dry-run").output, "they are missed")
+    assert "2 of the 4 voters" in fail("failover", replica.port, *flags)
+
+
 def test_limit_is_not_lowered_while_a_shard_cannot_be_measured() -> None:
     create("--nodes", 3, "--replicas", 0, "--set", "maxmemory=1gb")
     succeed("stop", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port)
@@ -210,7 +219,6 @@ def test_promoted_replica_keeps_the_keys_of_a_step() -> None:
     nodes = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
     with primary, replica:
         primary.setrange("{a}large", 3_000_000, "x")
-        succeed("config", "set", "maxmemory", "1gb")  # A node's first change of the catalog takes memory itself.
         succeed("config", "set", "maxmemory", primary.info()["used_memory"] + 1_000_000)
         with read_topology([Address("127.0.0.1", nodes[0].port)], Access()) as topology:
             hold_eviction(topology, topology.primaries, allows_eviction=False)
@@ -228,7 +236,6 @@ def test_replica_that_was_down_during_a_step_shrinks_only_with_the_flag(flags: t
     nodes = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes
     with primary, replica:
         primary.setrange("{a}large", 3_000_000, "x")
-        succeed("config", "set", "maxmemory", "1gb")  # A node's first change of the catalog takes memory itself.
         succeed("config", "set", "maxmemory", primary.info()["used_memory"] + 1_000_000)
         succeed("stop", nodes[1].port)
         primary.execute_command("CLIENT", "HOLD-EVICTION", "ON")
@@ -239,6 +246,34 @@ def test_replica_that_was_down_during_a_step_shrinks_only_with_the_flag(flags: t
         assert replica.set("{a}new", 1)
         wait_until(lambda: (replica.dbsize() > 395) is not bool(flags), "the eviction")
         assert ("evicts only above" in run("check").output) is not bool(flags)
+
+
+@pytest.mark.parametrize("setting", [("maxmemory", "6mb"), ("maxmemory-policy", "allkeys-lfu")])
+def test_standalone_server_keeps_its_raised_limit_through_other_settings(setting: tuple[str, str]) -> None:
+    with fill_cache("--standalone")[0] as cache:
+        cache.execute_command("CLIENT", "HOLD-EVICTION", "ON")
+        cache.config_set("maxmemory", "5mb")
+        cache.connection_pool.disconnect()
+        succeed("config", "set", *setting)
+        assert cache.set("{a}new", 1)
+        assert cache.dbsize() > 395
+
+
+def test_first_use_of_the_catalog_evicts_nothing() -> None:
+    with fill_cache("--nodes", 3, "--replicas", 2)[0] as cache:
+        cache.config_set("maxmemory", cache.info()["used_memory"] + 400_000)
+        succeed("config", "set", "slowlog-max-len", 7)
+        assert cache.set("{a}new", 1)
+        assert cache.info()["evicted_keys"] == 0
+
+
+def test_restore_succeeds_if_it_may_evict() -> None:
+    with fill_cache("--nodes", 1)[0] as cache:
+        succeed("backup", "saved")
+        cache.eval("for i = 1, 400 do redis.call('rename', KEYS[1]..i, KEYS[1]..'old'..i) end", 1, "{a}")
+        cache.config_set("maxmemory", cache.info()["used_memory"] * 3 // 2)
+        succeed("restore", "saved", "--replace", "--allow-eviction")
+        assert cache.info()["evicted_keys"]
 
 
 def test_flag_on_an_unrelated_setting_evicts_nothing() -> None:
