@@ -62,16 +62,16 @@ def _find_losses(backups: Sequence[tuple[str, Manifest]]) -> dict[str, str]:
 
 
 def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
-    """Return whether `new` has at least a share of the old data, both in all and in the slots of each old shard.
+    """Return whether `new` has at least a share of the data of each old shard.
 
     Testing for an empty backup is not enough: a single shard may have returned empty, and clients keep writing to it.
     """
     has_counts = all(len(each.key_counts) == len(each.shards) for each in (new, old))
     before, after = (_measure_shards(each, in_keys=has_counts) for each in (old, new))
-    # The heirs of a lost shard's slots have keys of their own, so only the total shows that loss.
-    merged = [size for slots, size in before.items() if size and slots not in after and len(after) < len(before)]
-    total = sum(before.values())
-    return total - sum(after.values()) <= (1 - share) * min([total, *merged]) and all(
+    # A manifest has no counts by slot. So if slots have moved, any one of those shards may have lost all that is gone.
+    moved = [size for slots, size in before.items() if slots not in after]
+    missing = sum(moved) - sum(size for slots, size in after.items() if slots not in before)
+    return all(missing <= (1 - share) * size for size in moved if size) and all(
         sum(after[other] for other in after if other & slots) >= share * size for slots, size in before.items()
     )
 

@@ -69,6 +69,7 @@ def test_empty_server_displaces_a_backup_only_with_the_flag(
     [
         pytest.param([(90,), (90,), (0,), (3,), (5,)], [1, 2, 4], id="emptied and written to"),
         pytest.param([(90, 90, 90), (95, 95), (99, 99)], [0, 1, 2], id="one shard given up"),
+        pytest.param([(90, 90, 90), (70, 70, 0, 40), (70, 70, 9, 40)], [0, 1, 2], id="emptied and scaled out"),
         pytest.param([(90, 90, 90), (130, 130), (130, 130)], [2], id="one shard drained"),
         pytest.param([(90, 90, 90), (99, 0, 99), (99, 1, 99)], [0, 1, 2], id="one shard emptied"),
         pytest.param([(90, 90, 90), (60,)], [0, 1], id="replaced by a small server"),
