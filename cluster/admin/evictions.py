@@ -71,11 +71,32 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, u
 def _list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
     old = read_settings(member.connection, _PERSISTENCE)
     new = _predict_settings(member, old, settings)
-    if new["appendonly"] == "no" and not new["save"] and new != old:
+    if not _is_persistent(new) and new != old:
         problem = f"{member.address} would stop saving its keys, so a restart of its shard would lose them"
         yield Loss(Risk.DATA, problem, "Keep `appendonly` or `save`")
     elif member.is_sync and (old["appendonly"], new["appendonly"]) == ("yes", "no"):
         yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
+
+
+def list_newcomer_losses(
+    topology: Topology, newcomers: Iterable[Member], settings: Mapping[str, str | None]
+) -> Iterator[Loss]:
+    """Yield a loss for each joining node that would not save keys that the cluster saves now.
+
+    Args:
+        settings: The catalog's entries, which override a node's config file.
+    """
+    for node in (each for each in newcomers if not each.myself.is_witness):
+        if _is_persistent(_predict_settings(node, read_settings(node.connection, _PERSISTENCE), settings)):
+            continue
+        holders = (each for each in topology.members.values() if each.key_count)
+        if any(_is_persistent(read_settings(each.connection, _PERSISTENCE)) for each in holders):
+            problem = f"{node.address} would join without saving its keys, which the cluster's other nodes do"
+            yield Loss(Risk.DATA, problem, "Give it `appendonly` or `save`")
+
+
+def _is_persistent(settings: Mapping[str, str]) -> bool:
+    return settings.get("appendonly") != "no" or settings.get("save") != ""
 
 
 def _predict_settings(member: Member, old: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:

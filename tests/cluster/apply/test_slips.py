@@ -101,6 +101,23 @@ def test_settings_evict_keys_only_with_the_flag(world: World, old: dict[str, str
     assert not world.nodes[0].call("GET", "k")
 
 
+@pytest.mark.parametrize("remedy", ["flag", "setting"])
+@simulated(topology="cluster", shards=1, replicas=0, persistence="always")
+def test_node_that_saves_nothing_does_not_join_a_cluster_that_does(world: World, remedy: str) -> None:
+    [old] = world.data_nodes
+    start_runner(world, replace(file_of([old]), replicas=0)).converge()
+    old.call("SET", "k", "v")
+    new = start_empty_node(world)
+    new.call("CONFIG", "SET", "appendonly", "no", "save", "")
+    with pytest.raises(LossRefused, match="would join without saving"):
+        start_runner(world, file_of([old, new])).converge()
+    if remedy == "flag":
+        start_runner(world, file_of([old, new]), allowed={Risk.DATA}).converge()
+    else:
+        start_runner(world, file_of([old, new], appendonly="yes")).converge()
+    assert len(new.core.nodes) == 2
+
+
 @in_cluster
 def test_plan_is_not_applied_after_the_catalog_has_changed(world: World) -> None:
     spec = file_of(world.nodes, users="user revoked on")
