@@ -53,9 +53,12 @@ class SuccessorVotes:
 
     @property
     def open_epoch(self) -> int:
-        """The latest epoch in which a replica may have replaced this node, or 0."""
+        """The latest epoch in which a replica may have replaced this node without its knowledge, or 0."""
         epoch = max([self._myself.successor_epoch, *self._reported.values()])
-        return epoch if epoch > self._dismissed_epoch else 0
+        if epoch <= max(self._dismissed_epoch, self._myself.config_epoch):
+            return 0
+        shard = self._view.member_index.shard(self._myself.record.shard_id)
+        return 0 if any(node.is_primary and node.promotion_epoch >= epoch for node in shard) else epoch
 
     def list_votes(self) -> list[tuple[str, str, int]]:
         """Return the primary's ID, the candidate's ID and the epoch of each vote that may still matter."""

@@ -62,7 +62,7 @@ def test_metric_names_match_redis_exporter(served: tuple[Any, int]) -> None:
     assert found["redis_commands_total"]["set",] == 5
     assert found["redis_commands_latencies_usec_count"]["set",] == 5
     assert 0 < found["redis_commands_duration_seconds_total"]["set",] < 5
-    assert found["redis_memory_used_bytes"][()] > 1e6
+    assert found["redis_memory_used_bytes"][()] == pytest.approx(int(node.info("memory")["used_memory"]), rel=0.5)
     assert found["redis_connected_clients"][()] >= 0
     assert {"redis_commands_processed_total", "redis_keyspace_hits_total", "redis_instance_info"} <= set(found)
 
