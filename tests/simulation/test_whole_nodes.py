@@ -41,6 +41,7 @@ def test_fixed_seeds_pass() -> None:
 
 
 @pytest.mark.system
+@pytest.mark.timeout(1800)  # Its seeds take four minutes of CPU time, which other tests share.
 def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
     traces = find_traces(simulate("20-29", "--jobs=2"))
     assert len({*traces.values()}) == 10
