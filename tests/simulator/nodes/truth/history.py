@@ -31,6 +31,7 @@ class Version:
     is_move: bool = False
     is_acknowledged: bool = False
     was_dropped: bool = False
+    children: list[Version] = field(default_factory=list)
 
     def __repr__(self) -> str:
         return f"v{self.depth} ({self.writer}, {self.time_s:.4f})" if self.parent else "nothing"
@@ -57,6 +58,11 @@ class Version:
     def since(self, ancestor: Version) -> list[Version]:
         """Return the versions after an ancestor, up to this one, the earliest first."""
         return [each for each, _ in zip(self.ancestors(), range(self.depth - ancestor.depth), strict=False)][::-1]
+
+    def is_moving_to(self, content: Content) -> bool:
+        """Return whether a content differs from this version only in the keys that one of its children has moved."""
+        moves = (child.changes for child in self.children if child.is_move)
+        return any(all(entry.key in moved for entry in self.content ^ content) for moved in moves)
 
     def acknowledge(self) -> None:
         for version in self.ancestors():
@@ -94,15 +100,24 @@ class Versions:
         changes = compare(parent.content, content)
         self._all.append(version := Version(content, parent, changes, parent.depth + 1, time_s, writer))
         self._by_content.setdefault(content, []).append(version)
+        parent.children.append(version)
         return version
 
-    def find(self, content: Content) -> Candidates:
+    def find(self, content: Content, previous: Candidates = ()) -> Candidates:
         """Return the versions with this content, in a list that grows if the content recurs.
 
         Failing that, return those that it has just left. A replica can stop in the middle of two kinds of change: a
         primary journals an expiry ahead of the command that has noticed it, and imported keys piece by piece.
+
+        Args:
+            previous: Where the copy was before its last change. That saves a search for each piece of an import.
         """
-        return self._by_content.get(content) or self.find_before_expiry(content) or [*self._find_before_moves(content)]
+        return (
+            self._by_content.get(content)
+            or [version for version in previous if version.is_moving_to(content)]
+            or self.find_before_expiry(content)
+            or [*self._find_before_moves(content)]
+        )
 
     def _find_before_moves(self, content: Content) -> Iterator[Version]:
         """Yield each version that differs from this content only in the keys that one of its children has moved."""

@@ -135,18 +135,18 @@ class Truth:
         if was_primary and copy.is_primary:
             self._extend(copy, command)
             return
-        self._identify(copy)
+        self._identify(copy, copy.candidates)
         if not copy.may_include(copy.promise.after_crash):
             copy.promise.lower_to(copy.lowest)
 
-    def _identify(self, copy: Copy) -> None:
+    def _identify(self, copy: Copy, previous: Candidates = ()) -> None:
         """Find the version of a replica, or of a node that has just started."""
         if copy.is_primary and self._world.sentinels and not (copy.content or copy.data.journal.offset):
             found: Candidates = [ROOT]  # It has loaded nothing, although a later version may have no keys either.
         elif copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys as it starts.
             found = self._versions.find_before_expiry(copy.content, or_eviction=copy.has_lacked_memory)
         else:
-            found = self._versions.find(copy.content)
+            found = self._versions.find(copy.content, previous)
         if found:
             copy.candidates = found
         else:
