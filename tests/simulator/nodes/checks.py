@@ -145,6 +145,7 @@ def _list_problems(world: World, node: Node, shard: list[Node]) -> Iterator[str]
         problems |= {
             f"is down: {core.health.reason}": not core.health.ok or not core.health.confirmed,
             "sees failed nodes": core.failed,
+            "may still fail over": core.election.is_busy,
             "does not lead": core.leadership.is_recovering or core.leadership.halt_reason,
             "has an incomplete in-sync set": core.durability.is_sync and in_sync != len(shard),
             "cannot commit": core.durability.is_sync and core.is_serving() and not core.leadership.can_commit(),
