@@ -157,6 +157,7 @@ class LaunchedCluster:
         except (ValueError, KeyError, TypeError) as error:
             raise LaunchError(f"{path} is not a valid cluster description: {error!r}") from error
         cluster._disown_copied_processes()
+        cluster._adopt_processes()
         return cluster
 
     def _disown_copied_processes(self) -> None:
@@ -166,6 +167,12 @@ class LaunchedCluster:
                 continue
             if os.path.exists(cwd.parent / DESCRIPTION_NAME) and not cwd.parent.samefile(self.directory):
                 node.process = replace(node.process, start_ticks=-1)
+
+    def _adopt_processes(self) -> None:
+        """Recognize the nodes that were started by hand, so that `stop` stops them and no tool takes their files."""
+        for node in self.nodes:
+            if not node.alive:
+                node.process = processes.find_by_pid_file(self.node_directory(node.port) / PID_NAME) or node.process
 
     @contextmanager
     def lock(self, *, wait: bool = True) -> Iterator[None]:

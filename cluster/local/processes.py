@@ -18,6 +18,7 @@ STOP_TIMEOUT_S = 10.0
 KILL_TIMEOUT_S = 5.0
 _POLL_S = 0.01
 _LOG_TAIL_BYTES = 4096
+_START_TIME_ERROR_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +101,16 @@ def send_signal(process: ProcessHandle, signal_number: int) -> bool:
 def get_handle(pid: int) -> ProcessHandle:
     """Return the handle of a child that has not been reaped."""
     return ProcessHandle(pid, read_start_ticks(psutil.Process(pid)))
+
+
+def find_by_pid_file(path: Path) -> ProcessHandle | None:
+    """Return the process that has written a PID file into its working directory, if it is still running."""
+    with suppress(OSError, ValueError, psutil.Error):
+        process = psutil.Process(int(path.read_text()))
+        is_pid_reused = process.create_time() > path.stat().st_mtime + _START_TIME_ERROR_S
+        if not is_pid_reused and path.parent.samefile(process.cwd()):
+            return ProcessHandle(process.pid, read_start_ticks(process))
+    return None
 
 
 def spawn(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -17,7 +18,7 @@ from pyredis_cluster.gossip.model import nodes_conf as nodesconf
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import WITNESS
 from pyredis_cluster.local import processes
-from pyredis_cluster.local.directory import DESCRIPTION_NAME
+from pyredis_cluster.local.directory import DESCRIPTION_NAME, PID_NAME
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.local.processes import ProcessHandle
@@ -181,6 +182,22 @@ def test_destroy_removes_only_its_own_files(tmp_path: Path) -> None:
     (directory / "mine.txt").write_text("kept")
     cluster.destroy()
     assert [path.name for path in directory.iterdir()] == ["mine.txt"]
+
+
+@pytest.mark.system
+def test_node_that_was_started_by_hand_is_recognized(tmp_path: Path) -> None:
+    cluster = make(tmp_path / "original", NodeCommand(), nodes=1)
+    directory = cluster.node_directory(cluster.nodes[0].port)
+    process = processes.spawn([sys.executable, "-c", "import time; time.sleep(60)"], tmp_path / "log", cwd=directory)
+    try:
+        (directory / PID_NAME).write_text(f"{process.pid}\n")
+        assert LaunchedCluster.load(cluster.directory).nodes[0].process == process
+        shutil.copytree(cluster.directory, tmp_path / "copy")
+        assert not LaunchedCluster.load(tmp_path / "copy").nodes[0].alive
+        os.utime(directory / PID_NAME, (0, 0))  # An earlier process with that PID has written the file.
+        assert not LaunchedCluster.load(cluster.directory).nodes[0].alive
+    finally:
+        processes.kill([process])
 
 
 def test_directory_without_a_cluster_is_reported(tmp_path: Path) -> None:
