@@ -348,7 +348,12 @@ class Eviction:
     @property
     def is_exhausted(self) -> bool:
         """Whether memory is over the limit and no key can be evicted, so that writes get OOM."""
-        return self._is_checking and self._excess_bytes > 0 and not self._has_candidates()
+        return self._is_checking and self._excess_bytes > 0 and not (self._has_candidates() or self.hold.awaits_write())
+
+    @property
+    def raised_limit_bytes(self) -> int:
+        """The limit that replaces `maxmemory` after a step that did not fit, or 0."""
+        return self.hold.predict_raised_limit(self._config.maxmemory, self._over_bytes)
 
     def _free_memory(self, duration_ns: int) -> bool:
         """Free memory for up to `duration_ns`. Return whether enough was freed."""

@@ -82,12 +82,25 @@ class EvictionHold:
 
     def review(self, limit_bytes: int, over_bytes: int, *, is_for_write: bool) -> None:
         """End the hold or raise the limit. A full node waits for a write, or a tool's connection could evict keys."""
-        margin_bytes = max(limit_bytes // FULL_SHARE, FULL_MIN_BYTES)
+        margin_bytes = _margin_bytes(limit_bytes)
         self._has_fit |= over_bytes <= margin_bytes  # Any later growth is not the step's.
         if self._has_fit and (is_for_write or self.raised_limit_bytes or over_bytes <= -margin_bytes):
             self.end()
         elif is_for_write:
             self.raised_limit_bytes = limit_bytes + over_bytes
 
+    def awaits_write(self) -> bool:
+        """Return whether the next write will end the hold or raise the limit, so that it does not get OOM."""
+        return self.is_active() and self.needs_review()
+
+    def predict_raised_limit(self, limit_bytes: int, over_bytes: int) -> int:
+        """Return what `raised_limit_bytes` will be for the next write."""
+        will_raise = self.awaits_write() and not self._has_fit and over_bytes > _margin_bytes(limit_bytes)
+        return limit_bytes + over_bytes if will_raise else self.raised_limit_bytes
+
     def _is_step_running(self) -> bool:
         return bool(self.tools) or self._expiry_rule.is_importing
+
+
+def _margin_bytes(limit_bytes: int) -> int:
+    return max(limit_bytes // FULL_SHARE, FULL_MIN_BYTES)

@@ -168,7 +168,7 @@ def memory_fields(server: DataNode) -> Fields:
         **_script_fields(server),
         "maxmemory": config.maxmemory,
         "maxmemory_human": human_bytes(config.maxmemory),
-        "maxmemory_raised": server.eviction.hold.raised_limit_bytes,
+        "maxmemory_raised": server.eviction.raised_limit_bytes,
         "maxmemory_policy": config.maxmemory_policy,
         "allocator_frag_ratio": f"{active / used:.2f}",
         "allocator_frag_bytes": active - used,

@@ -116,6 +116,20 @@ def test_loading_libraries_does_not_end_a_hold(processes: Processes) -> None:
         assert cache.info()["maxmemory_raised"] > 5 << 20
 
 
+def test_node_reports_no_write_error_after_a_step_that_did_not_fit(processes: Processes) -> None:
+    port = processes.node(maxmemory_policy="allkeys-lru").port
+    with redis.Redis(port=port) as cache:
+        cache.mset({f"key:{number}": bytes(3000) for number in range(KEYS)})
+        with AdminConnection(Address("127.0.0.1", port), Access()) as tool:
+            tool.call("CLIENT", "HOLD-EVICTION", "ON")
+            tool.call("CONFIG", "SET", "maxmemory", "5mb")
+            assert cache.info()["write_error"] == "OOM"
+        wait_until(lambda: cache.info()["connected_clients"] == 1, "the step is over")
+        assert cache.info()["write_error"] == "none"
+        assert cache.info()["maxmemory_raised"] > 5 << 20
+        assert cache.set("key:0", "new")
+
+
 @pytest.mark.parametrize("command", ["FT.SEARCH none x", "FT.CREATE i SCHEMA f TEXT", "TS.RANGE none - +"])
 def test_loading_the_code_of_a_module_evicts_nothing(processes: Processes, command: str) -> None:
     with redis.Redis(port=processes.node(maxmemory_policy="allkeys-lru").port) as cache:
