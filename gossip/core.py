@@ -479,7 +479,7 @@ class ClusterCore:
             durability=(registry.mode_epoch, registry.is_sync) if registry.mode_epoch else None,
             sync_sets=[*registry.sets.values()],
             promises={shard_id: epoch for shard_id, (epoch, _) in registry.promises.items()},
-            granted_epoch=max(self.voter.saved_offer_epoch, self.handoff.offered_epoch()),
+            offered_epoch=max(self.voter.saved_offer_epoch, self.handoff.offered_epoch()),
             successor_votes=self.voter.successors.list_votes(),
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
             removals=[*self.removals.entries.values()],

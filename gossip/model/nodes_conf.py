@@ -137,7 +137,7 @@ def render_optional_vars(
     durability: tuple[int, bool] | None,
     sync_sets: list[SyncSet],
     promises: dict[str, int],
-    granted_epoch: int,
+    offered_epoch: int,
     successor_votes: list[tuple[str, str, int]],
     unsharded_databases: tuple[int, int] | None,
     removals: list[Removal],
@@ -155,8 +155,8 @@ def render_optional_vars(
         text += " inSyncSets " + ",".join(sync_set.pack().hex() for sync_set in sync_sets)
     if promises:
         text += " promises " + ",".join(f"{shard}:{promised}" for shard, promised in promises.items())
-    if granted_epoch:
-        text += f" cededEpoch {granted_epoch}"
+    if offered_epoch:
+        text += f" cededEpoch {offered_epoch}"
     if unsharded_databases is not None:
         text += f" wholeDatabases {unsharded_databases[0]}:{unsharded_databases[1]:x}"
     if removals:
@@ -229,7 +229,7 @@ class SavedState:
     importing: dict[int, str] = field(default_factory=dict)
     current_epoch: int = 0
     last_vote_epoch: int = 0
-    granted_epoch: int = 0
+    offered_epoch: int = 0
     successor_votes: list[tuple[str, str, int]] = field(default_factory=list)
     offers: list[tuple[str, str, int]] = field(default_factory=list)
     durability: tuple[int, bool] | None = None
@@ -293,7 +293,7 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
         elif name.lower() == "lastvoteepoch":
             state.last_vote_epoch = int(value)
         elif name.lower() == "cededepoch":
-            state.granted_epoch = int(value)
+            state.offered_epoch = int(value)
         elif name.lower() == "offers":
             state.offers = _read_grants(value)
         elif name.lower() == "successorvotes":

@@ -58,7 +58,7 @@ class Voter:
         self._handoff = handoff
         self._is_standing = is_standing
         self._myself = view.myself
-        self.saved_offer_epoch = saved.granted_epoch if saved is not None else 0
+        self.saved_offer_epoch = saved.offered_epoch if saved is not None else 0
         """The epoch of a slot handoff that was unfinished when this node last stopped."""
         self.successors = SuccessorVotes(clock, view, outbox, detector, saved.successor_votes if saved else [])
         self._restarted = restarted
