@@ -86,11 +86,14 @@ def list_newcomer_losses(
     Args:
         settings: The catalog's entries, which override a node's config file.
     """
-    for node in (each for each in newcomers if not each.myself.is_witness):
-        if _is_persistent(_predict_settings(node, read_settings(node.connection, _PERSISTENCE), settings)):
-            continue
-        holders = (each for each in topology.members.values() if each.key_count)
-        if any(_is_persistent(read_settings(each.connection, _PERSISTENCE)) for each in holders):
+
+    def saves_keys(node: Member) -> bool:
+        return _is_persistent(_predict_settings(node, read_settings(node.connection, _PERSISTENCE), settings))
+
+    volatile = [node for node in newcomers if not (node.myself.is_witness or saves_keys(node))]
+    holders = (each for each in topology.members.values() if each.key_count)
+    if volatile and any(_is_persistent(read_settings(each.connection, _PERSISTENCE)) for each in holders):
+        for node in volatile:
             problem = f"{node.address} would join without saving its keys, which the cluster's other nodes do"
             yield Loss(Risk.DATA, problem, "Give it `appendonly` or `save`")
 

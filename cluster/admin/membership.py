@@ -262,7 +262,7 @@ def _require_removable(topology: Topology, node_id: str, allowed: Collection[Ris
 
 
 def _list_majority_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
-    voters = {node_id for node_id, view in topology.views.items() if "learner" not in view.flags}
+    voters = {node_id for node_id, view in topology.views.items() if view.is_voter}
     running = {node_id for node_id, member in topology.members.items() if node_id in voters and member.is_pyredis}
     if leaving.node_id in running and voters != running and len(running) == len(voters) // 2 + 1:
         yield Loss(

@@ -66,6 +66,11 @@ class NodeView:
         return "witness" in self.flags
 
     @property
+    def is_voter(self) -> bool:
+        """Whether a pyredis node has finished joining. In Redis, only primaries with slots vote."""
+        return "learner" not in self.flags
+
+    @property
     def role(self) -> str:
         return "witness" if self.is_witness else "primary" if self.is_primary else "replica"
 

@@ -85,7 +85,7 @@ def describe_unready(members: Sequence[Member]) -> str | None:
     for member in members:
         if not member.state_ok:
             return f"{member.address} reports cluster_state:{member.cluster_info.get('cluster_state', 'unknown')}"
-        if "learner" in member.myself.flags:
+        if not member.myself.is_voter:
             return f"{member.address} cannot vote yet, because too few nodes know it"
     if len({member.is_sync for member in members}) > 1:
         return "the nodes disagree on cluster-durability"

@@ -120,7 +120,7 @@ class Observation(Closeable):
             node = self.nodes.get(node_id)
             if "handshake" in view.flags or (node and len(node.views) == 1 < len(views) and not view.ranges):
                 continue  # It is joining, or was reset.
-            if node and not view.failed and (node.has_quorum or "learner" in node.myself.flags):
+            if node and not view.failed and (node.has_quorum or not node.myself.is_voter):
                 self.topology.members[node_id] = node
             else:
                 reason = "it is not in touch with a majority" if node else "it does not answer"
@@ -158,7 +158,7 @@ class Observation(Closeable):
         )
 
     def _describe_member(self, member: Member, statuses: Mapping[str, CatalogStatus]) -> Node:
-        problems = ["cannot vote yet"] if "learner" in member.myself.flags else []
+        problems = [] if member.myself.is_voter else ["cannot vote yet"]
         if status := statuses.get(member.node_id):
             problems += status.list_problems(max(each.version for each in statuses.values()))
         is_admitted = not problems

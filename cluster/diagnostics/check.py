@@ -105,7 +105,7 @@ def _describe_members(topology: Topology) -> dict[str, MemberState]:
             name=topology.name_of(view.node_id),
             primary_id=view.primary_id,
             has_slots=bool(view.slot_count),
-            is_voter=bool(view.slot_count) if is_redis else "learner" not in view.flags,
+            is_voter=bool(view.slot_count) if is_redis else view.is_voter,
             is_up=member is not None,
             location=member.location if member else (),
         )

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from dataclasses import replace
+from typing import NamedTuple
 
 import click
 
@@ -12,8 +13,8 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.catalog import read_catalog
 from ...admin.connections import Access, AdminConnection
-from ...admin.evictions import list_promotion_losses
-from ...admin.losses import Risk
+from ...admin.evictions import list_newcomer_losses, list_promotion_losses
+from ...admin.losses import Loss, Risk, require_allowed
 from ...admin.membership import (
     add_node,
     choose_primary,
@@ -34,11 +35,20 @@ from ...local.target import Target
 from ..options import Endpoint, Operator, allow_options, endpoint_value, with_target
 
 
+class _Joining(NamedTuple):
+    """The options of `add-node` that apply to both a local and a remote node."""
+
+    replica: bool
+    replica_of: str | None
+    allowed: frozenset[Risk]
+
+
 @click.command("add-node")
 @click.argument("new", required=False, type=endpoint_value, metavar="[HOST:PORT|URL]")
 @click.option("--port", type=int, help="Port of the new local node.  [default: the next free one]")
 @click.option("--replica", is_flag=True, help="Add it as a replica of the primary with the fewest replicas.")
 @click.option("--replica-of", metavar="NODE", help="Add it as a replica of this primary.")
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_target
 def add_node_command(
     operator: Operator,
@@ -47,6 +57,7 @@ def add_node_command(
     port: int | None,
     replica: bool,
     replica_of: str | None,
+    allowed: frozenset[Risk],
 ) -> None:
     """Add the empty node at HOST:PORT, or start a new local node.
 
@@ -55,11 +66,12 @@ def add_node_command(
     """
     if new is not None and port is not None:
         raise click.UsageError("--port is for a new local node and cannot be combined with HOST:PORT")
+    options = _Joining(replica, replica_of, allowed)
     with target.lock(), target.read() as topology:
         if new is not None:
-            member = _join(operator, target, topology, new, replica, replica_of)
+            member = _join(operator, target, topology, new, options)
         else:
-            member = _start_and_join(operator, target, topology, port, replica, replica_of)
+            member = _start_and_join(operator, target, topology, port, options)
         role = "a replica" if not member.is_primary else "an empty primary"
         operator.console.print(f"{member.address} ({member.node_id[:8]}) joined the cluster as {role}")
         if member.is_primary:
@@ -68,12 +80,7 @@ def add_node_command(
 
 
 def _start_and_join(
-    operator: Operator,
-    target: Target,
-    topology: Topology,
-    port: int | None,
-    replica: bool,
-    replica_of: str | None,
+    operator: Operator, target: Target, topology: Topology, port: int | None, options: _Joining
 ) -> Member:
     """Start a new local node and add it. The caller holds the directory's lock."""
     local = target.require_local()
@@ -81,7 +88,7 @@ def _start_and_join(
         node = target.start_new_node(topology, port if port is not None else local.next_port())
     address = Address(local.host, node.port)
     try:
-        primary = _prepare(operator, target.access, topology, address, replica, replica_of)
+        primary = _prepare(operator, target.access, topology, address, options)
     except BaseException:
         local.remove_node(node)
         raise
@@ -96,20 +103,13 @@ def _start_and_join(
         raise
 
 
-def _join(
-    operator: Operator,
-    target: Target,
-    topology: Topology,
-    new: Endpoint,
-    replica: bool,
-    replica_of: str | None,
-) -> Member:
+def _join(operator: Operator, target: Target, topology: Topology, new: Endpoint, options: _Joining) -> Member:
     """Add a running, empty node. It has the login in its URL, or else the cluster's, or none."""
     access = replace(new.access, tls=target.access.tls)
     if access.password is None:
         with suppress(NodeRefused), closing(target.access.connect(new.address)):
             access = target.access
-    primary = _prepare(operator, access, topology, new.address, replica, replica_of)
+    primary = _prepare(operator, access, topology, new.address, options)
     return _invite(operator, access, topology, new.address, primary)
 
 
@@ -124,28 +124,35 @@ def _invite(operator: Operator, access: Access, topology: Topology, address: Add
 
 
 def _prepare(
-    operator: Operator, access: Access, topology: Topology, address: Address, replica: bool, replica_of: str | None
+    operator: Operator, access: Access, topology: Topology, address: Address, options: _Joining
 ) -> Member | None:
     """Set a node up without inviting it, and return the primary that it is to follow, if any."""
     primary: Member | None = None
-    if replica_of is not None:
-        primary = topology.find(replica_of)
+    if options.replica_of is not None:
+        primary = topology.find(options.replica_of)
         if not primary.is_primary:
             raise OperatorError(f"{primary.address} is a replica, not a primary")
     with AdminConnection(address, access) as connection:
         member = read_member(connection)
         if problem := describe_occupied(member):
             raise OperatorError(problem)
-        if replica and primary is None:
+        if options.replica and primary is None:
             primary = choose_primary(topology, member.location)
-        has_own_limit = "maxmemory" not in read_catalog(topology.members.values())
-        if primary and has_own_limit and (loss := next(list_promotion_losses(member, primary), None)):
-            raise OperatorError(f"{loss.description}. {loss.remedy} first.")
+        require_allowed(_list_joining_losses(topology, member, primary), options.allowed)
         if names := ", ".join(prepare_node(topology, member)):
             operator.console.print(
                 f"{address} lacked the cluster's {names}. The catalog now has them, and overrides the nodes' files."
             )
     return primary
+
+
+def _list_joining_losses(topology: Topology, node: Member, primary: Member | None) -> Iterator[Loss]:
+    catalog = read_catalog(topology.members.values())
+    if primary and "maxmemory" not in catalog:
+        yield from list_promotion_losses(node, primary)
+    if not topology.is_sync:  # In sync mode, a new node is given an AOF.
+        with suppress(NodeRefused):  # CONFIG may be forbidden.
+            yield from list_newcomer_losses(topology, [node], catalog)
 
 
 @click.command("del-node")
