@@ -480,9 +480,12 @@ class Persistence:
                 self.scheduled = False
 
     def _schedule_if_deleted(self) -> None:
-        """Replace a deleted RDB file that a restart would need. Without writes, no save point would."""
+        """Replace a deleted RDB file that a restart would need, and its lock. Without writes, no save point would."""
+        if not self._config.save or self._config.appendonly:
+            return
         with contextlib.suppress(OSError):
-            if self._expects_file and self._config.save and not self._config.appendonly and not self.has_file:
+            self.claim()
+            if self._expects_file and not self.has_file:
                 log.warning("%s has been deleted. Saving it again.", self.rdb_path)
                 self._expects_file, self.scheduled = False, True
 

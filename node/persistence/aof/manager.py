@@ -33,6 +33,7 @@ from ...storage.codecs.errors import LoadError
 from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk
 from ..latest import position_aux
+from ..lock import FileInUseError
 from ..snapshots import Persistence, ReplicationHistory
 from . import inventory
 from .directory import AofFiles
@@ -429,12 +430,23 @@ class AppendOnlyFile:
         return False
 
     def rebuild_if_deleted(self) -> None:
-        """Write the AOF again from memory if one of its files is gone."""
-        if self.has_missing_file():
+        """Write the AOF again from memory if one of its files is gone, or another node has taken the files."""
+        if self.has_missing_file() or not self._renew_lock():
             log.warning("A file in %s has been deleted. Rebuilding the AOF. Do not kill this node meanwhile.",
                         self.files.directory)  # fmt: skip
             self.was_deleted = True
             self.data_replaced()
+
+    def _renew_lock(self) -> bool:
+        """Replace a lock file that an operator has deleted as stale. Return False if another node was faster."""
+        if self.is_on and self._directory is not None:
+            try:
+                self.files.lock.acquire(self._directory.locate() / self.files.manifest_path.name)
+            except FileInUseError:
+                self.files.lock.release()
+                self.files.has_own_data = False  # No rewrite may replace what the other node writes.
+                return False
+        return True
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""

@@ -95,6 +95,34 @@ def test_second_node_cannot_take_the_same_files(processes: Processes, settings: 
             cache.call(*command)
 
 
+@pytest.mark.parametrize("settings", [{"appendonly": "yes"}, {"save": "3600 1"}])
+def test_deleted_lock_file_is_replaced(processes: Processes, settings: dict[str, str]) -> None:
+    directory = processes.node(**settings).directory
+    [lock] = directory.rglob("*.lock")
+    lock.unlink()
+    wait_until(lock.exists, "the node has locked its file again")
+    with pytest.raises(pytest.fail.Exception, match="in use by another node"):
+        processes.node(dir=str(directory), **settings)
+
+
+def test_node_stops_appending_to_an_aof_that_another_node_has_taken(processes: Processes) -> None:
+    first = processes.node(appendonly="yes", appendfsync="always")
+    first.call("SET", "k", "old")
+    (process := psutil.Process(first.process.pid)).suspend()
+    next(first.directory.rglob("*.lock")).unlink()
+    second = processes.node(dir=str(first.directory), appendonly="yes")
+    process.resume()
+    wait_until(lambda: not first.has_complete_aof(), "the first node has noticed")
+    with pytest.raises(ResponseError, match="TRYAGAIN"):
+        first.call("SET", "k", "first")
+    second.call("SET", "k", "second")
+    second.stop()
+    wait_until(lambda: "belongs to another node" in first.log(), "the first node has tried a rewrite")
+    first.kill()
+    second.start()
+    assert second.call("GET", "k") == b"second"
+
+
 @pytest.mark.parametrize("own", [{}, {"dbfilename": "b.rdb"}, {"appendonly": "yes", "appendfilename": "b.aof"}])
 def test_nodes_that_share_a_directory_keep_their_own_data(processes: Processes, own: dict[str, str]) -> None:
     first = processes.node(appendonly="yes")
