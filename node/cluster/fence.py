@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
@@ -11,6 +12,7 @@ from ..execution.connection import Connection
 from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
 from ..protocol.errors import DOWN, CommandError
+from ..scripting.running import ScriptRunner
 from .bus import Bus
 from .driver import CoreDriver
 
@@ -42,6 +44,7 @@ class Fence:
         *,
         driver: CoreDriver,
         bus: Bus,
+        running_script: Callable[[], ScriptRunner | None],
     ) -> None:
         self._reactor = reactor
         self._context = context
@@ -50,8 +53,11 @@ class Fence:
         self._driver = driver
         self._core = core = driver.core
         self._bus = bus
+        self._running_script = running_script
         self._was_confirmed = core.health.confirmed
         self._held: list[Connection] = []
+        self._postponed: list[Connection] = []
+        """The connections whose replies wait for the end of a script."""
         self._deadline_ms = 0.0
         self.is_raised = False
         """Whether `await_confirmation` must be called before the next command."""
@@ -60,11 +66,42 @@ class Fence:
     def update_clock(self) -> None:
         """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
         now_ms = self._context.clock.update()
-        if (now_ms > self._bus.late_at_ms or self.is_raised) and self._driver.can_take_input:
+        if now_ms <= self._bus.late_at_ms and not self.is_raised:
+            return
+        if (script := self._running_script()) is None:
             self._driver.advance()
             if self.is_raised:
                 self.await_confirmation()
             self._context.clock.update()
+        elif not script.is_busy:
+            self._postpone_replies()
+
+    def _postpone_replies(self) -> None:
+        """Keep the replies from before a slow script until it has ended, because the core cannot run meanwhile."""
+        # 1. A runs a write, and then a script. 2. B replaces A. 3. A starts to answer BUSY, and would send that reply.
+        if not self._core.is_serving() or self._core.durability.is_sync:
+            return
+        self._postponed = [each for each in self._list_connections() if each.has_pending_replies]
+        if self._skip_postponed not in self._reactor.commit_barrier:
+            self._reactor.commit_barrier.append(self._skip_postponed)
+            self._reactor.continue_later(self)
+
+    def _skip_postponed(self) -> None:
+        for connection in self._postponed:
+            self._reactor.unschedule(connection)
+
+    def on_time_slice(self) -> None:
+        """Once the script has ended, let the postponed replies pass the fence as usual."""
+        if self._running_script() is not None:
+            self._reactor.continue_later(self)
+            return
+        self._reactor.commit_barrier.remove(self._skip_postponed)
+        postponed, self._postponed = self._postponed, []
+        for connection in postponed:
+            self._reactor.schedule(connection)
+
+    def _list_connections(self) -> list[Connection]:
+        return [each.connection for each in self._clients.values() if each.connection is not None]
 
     def update(self) -> None:
         """Hold back the pending replies if the core has just lost its confirmation."""
@@ -78,8 +115,7 @@ class Fence:
         self._deadline_ms = self._core.now_ms + self._core.config.node_timeout_ms + self._core.config.rejoin_delay_ms
         if self._core.durability.is_sync:
             return  # No reply is sent without the replicas' acknowledgement and lease.
-        connections = [each.connection for each in self._clients.values() if each.connection is not None]
-        self._held = [each for each in connections if each.has_pending_replies or each.client.running]
+        self._held = [each for each in self._list_connections() if each.has_pending_replies or each.client.running]
         if self._held:
             self._reactor.commit_barrier.append(self._release_replies)
 

@@ -319,7 +319,14 @@ class DataNode(Server):
         self._bus = Bus(
             driver, config, secret=secret, sockets=sockets, streams=streams, resolver=self.connector.resolver
         )
-        reactor.update_clock = Fence(reactor, self.context, self.clients, driver=driver, bus=self.bus).update_clock
+        reactor.update_clock = Fence(
+            reactor,
+            self.context,
+            self.clients,
+            driver=driver,
+            bus=self.bus,
+            running_script=lambda: self.scripting.running,
+        ).update_clock
         reactor.urgent = self.bus.poll
         self.connector.find_hostname = self.bus.find_hostname
         self.tasks.append(self.bus.run)

@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from functools import partial, wraps
 from typing import Any
 
 import pytest
+from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.failover import replica_migration
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.node.execution.pausing import PausePurpose
 
 from tests.simulator.nodes.edits import Edit
 from tests.simulator.nodes.stage import Stage
+from tests.simulator.nodes.timeline import Violation
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import Test, simulated
 
@@ -822,6 +824,38 @@ def test_primary_is_replaced_while_its_own_probes_are_answered(stage: Stage) -> 
     stage.drop(Kind.AUTH_REQUEST, [b, c], [a])
     stage.wait_for(lambda: is_primary(b) or is_primary(c))
     stage.sleep(2)
+
+
+@trio(
+    {"postponing replies": Edit("cluster.fence:Fence.update_clock", "not script.is_busy", "False")},
+    is_sync=False,
+    busy_reply_threshold=200,
+)
+def test_primary_is_replaced_between_a_write_and_a_slow_script(stage: Stage) -> None:
+    a, b, _ = stage.nodes
+    replies: list[object] = []
+
+    def write() -> None:
+        with suppress(OperatorError):
+            replies.append(a.call("SET", f"{{{stage.key}}}:late", 1, timeout_ms=60_000))
+
+    stage.set_requests("none", a)
+    stage.sleep(0.05)
+    a.process.freeze()  # Both commands then run in one iteration.
+    writer = stage.world.operator.spawn("writer", write)
+    stage.sleep(0.005)
+    stage.send(a, "EVAL", "for i = 1, 200 do redis.call('TIME') for j = 1, 100000 do end end", 0)
+    a.process.thaw()
+    a.machine.call_cost_ns *= 100
+    while not a.data.scripting.running:
+        stage.sleep(0.0001)
+    a.process.freeze()
+    stage.wait_for(lambda: is_primary(b) or is_primary(stage.nodes[2]))
+    a.machine.call_cost_ns //= 100
+    a.process.thaw()
+    writer.join()
+    if replies:
+        raise Violation("lost-write", "a replaced primary has acknowledged a write")
 
 
 @history({}, shards=1, replicas=5, is_sync=False)
