@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from itertools import chain
+
+from pyredis_cluster.node.cluster.migration.job import Job, JobState
 
 from ..machine.disk import File, OpenFile
 from ..timeline import Timeline
 from ..world import DATA_DIRECTORY, World
 from .contents import compare, describe_changes
-from .copies import Copy, Shard
+from .copies import Copy, Promise, Shard
 from .history import ROOT, Candidates, Version
 
 _ANNOTATIONS = re.compile(rb"(#.*\n)*")
@@ -30,6 +33,11 @@ def is_copy_lost(before: Candidates, after: Candidates, *, kept: list[Version], 
     )
 
 
+def _list_handoffs(source: Copy) -> list[Job]:
+    jobs = source.data.migrations.jobs() if source.data.config.cluster_enabled else ()
+    return [job for job in jobs if job.state is JobState.HANDOFF]
+
+
 class Disks:
     """Raises a node's `Promise` whenever the node, or the documentation, says that something is saved."""
 
@@ -40,6 +48,8 @@ class Disks:
         self._saving: dict[Copy, Version] = {}
         self._set_aside: dict[int, Candidates] = {}
         """By the number of each such file, what its node had at the first full sync after the file was written."""
+        self._before_handoff: dict[str, Promise] = {}
+        """By the name of each job, what its source had saved before a snapshot that began during the handoff."""
         world.timeline.watchers[self] = None
 
     def check_loaded(self, copy: Copy, previous: Copy) -> None:
@@ -101,11 +111,18 @@ class Disks:
             if "Calling fsync() on the AOF" in line or "Error writing to the AOF" in line:
                 copy.is_aof_failing = "Error" in line or copy.data.append_only.error is not None
         elif "Background saving started" in line:
+            self._on_snapshot(copy)
             self._saving[copy] = copy.lowest
         elif "Background saving terminated with success" in line and copy.may_include(self._saving.get(copy, ROOT)):
             copy.promise.raise_to(self._saving.get(copy, ROOT), is_synced=True)
         elif "DB saved on disk" in line:
+            self._on_snapshot(copy)
             self.on_saved(copy)
+
+    def _on_snapshot(self, copy: Copy) -> None:
+        """A source cannot recall its request for a claim, so "a snapshot that begins after that does not count"."""
+        for job in _list_handoffs(copy):
+            self._before_handoff.setdefault(job.name, replace(copy.promise))
 
     def on_shutdown(self, copy: Copy) -> None:
         """Require everything. But if its AOF fails, a replica "shuts down without the writes that its file lacks"."""
@@ -122,8 +139,9 @@ class Disks:
         former, self._former_owners[slot] = self._former_owners.get(slot, target.shard), source.shard
         if former is target.shard and source.data.cluster.core.slot_map.unreleased >> slot & 1:
             return  # No key has moved: the slot's owner has overridden a claim that never took effect.
-        head = target.lowest
-        for saved, is_synced in (source.promise.after_crash, False), (source.promise.after_power_cut, True):
+        earlier = (self._before_handoff.get(job.name) for job in _list_handoffs(source) if slot in job.slots)
+        head, promise = target.lowest, next(earlier, None) or source.promise
+        for saved, is_synced in (promise.after_crash, False), (promise.after_power_cut, True):
             later = source.lowest.since(source.lowest.meet(saved))
             changed = {key for each in later if not each.is_move for key in each.changes}  # A value can recur.
             kept = (entry for entry in saved.content & head.content if entry.key not in changed)
