@@ -61,6 +61,18 @@ class FileLock:
         self.release()
         self._fd, self._new_path = fd, lock_path if is_new else None
 
+    def renew(self, path: PurePath) -> bool:
+        """Replace a lock file that an operator has deleted. Return False if another node has locked `path` since."""
+        lock_path = f"{path}.lock"
+        if self._fd is None or is_open_at(self._fd, lock_path):
+            return True
+        with suppress(OSError):
+            if not HOST.exists(lock_path):
+                self.acquire(path)
+                return True
+        self.release()
+        return False
+
     def keep(self) -> None:
         """Leave lock files in place from now on. `inspect` recognizes a node's damaged files by them."""
         self._is_kept = True

@@ -33,7 +33,6 @@ from ...storage.codecs.errors import LoadError
 from ...storage.journal.backlog import Backlog
 from ..fsync_thread import Disk
 from ..latest import position_aux
-from ..lock import FileInUseError
 from ..snapshots import Persistence, ReplicationHistory
 from . import inventory
 from .directory import AofFiles
@@ -292,8 +291,7 @@ class AppendOnlyFile:
         else:
             if self.error is not None and writer.offset == self._journal.offset:
                 log.info("AOF write error looks solved, Redis can write again.")
-                self.error = None
-                self._update_admission_check()
+                self._set_error(None)
 
     def _write(self, writer: AofWriter, force: bool) -> None:
         config = self._config
@@ -343,15 +341,16 @@ class AppendOnlyFile:
         if self.error is None or now_ms - self._logged_ms > LOG_INTERVAL_MS:
             self._logged_ms = now_ms
             log.warning("Error writing to the AOF file: %s", error.strerror)
-        is_first, self.error = self.error is None, error
-        self._update_admission_check()
+        is_first = self.error is None
+        self._set_error(error)
         if is_first and self._config.appendfsync == "always":
             # Disconnect instead of replying: an OK would promise durability for a write that may be lost.
             close_unanswered(self.clients, "AOF write failed")
             self.hooks.replication.on_unsynced_writes()
 
-    def _update_admission_check(self) -> None:
+    def _set_error(self, error: OSError | None) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""
+        self.error = error
         self.context.admission.toggle(Admission.AOF_ERROR, CHECK_ANY, self._reject_write, on=self.error is not None)
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
@@ -397,6 +396,7 @@ class AppendOnlyFile:
         self.sync()
         self.rewriting.abandon()
         self.discard()
+        self._set_error(None)
         self.state, self.was_deleted = _TRANSITIONS.move(self.state, State.OFF), False
         self.context.admission.remove(Admission.AOF_REBUILD)
 
@@ -406,8 +406,7 @@ class AppendOnlyFile:
             self._writer.close()
             self._writer = None
             self.persistence.on_aof_changed()
-            self.error = None
-            self._update_admission_check()
+            self._set_error(None)
             self.reactor.commit_barrier.remove(self.flush)
             self.blocking.check_conditions()
 
@@ -430,7 +429,7 @@ class AppendOnlyFile:
         return False
 
     def rebuild_if_deleted(self) -> None:
-        """Write the AOF again from memory if one of its files is gone, or another node has taken the files."""
+        """Write the AOF again from memory if one of its files is gone, or another node may have changed them."""
         if self.has_missing_file() or not self._renew_lock():
             log.warning("A file in %s has been deleted. Rebuilding the AOF. Do not kill this node meanwhile.",
                         self.files.directory)  # fmt: skip
@@ -438,15 +437,15 @@ class AppendOnlyFile:
             self.data_replaced()
 
     def _renew_lock(self) -> bool:
-        """Replace a lock file that an operator has deleted as stale. Return False if another node was faster."""
-        if self.is_on and self._directory is not None:
-            try:
-                self.files.lock.acquire(self._directory.locate() / self.files.manifest_path.name)
-            except FileInUseError:
-                self.files.lock.release()
-                self.files.has_own_data = False  # No rewrite may replace what the other node writes.
-                return False
-        return True
+        if not self.is_on or self._directory is None:
+            return True
+        return self.files.lock.renew(self._directory.locate() / self.files.manifest_path.name)
+
+    def on_first_rewrite_failed(self, error: OSError) -> None:
+        """Reject writes if the rewrite was to replace lost files. Otherwise nothing would bound a crash's loss."""
+        self.discard()
+        if self.was_deleted:
+            self._set_error(error)
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""

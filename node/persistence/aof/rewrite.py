@@ -6,6 +6,7 @@ The old files stay authoritative until the manifest that names the new base is o
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath
@@ -135,7 +136,7 @@ class AofRewriter:
             log.warning("Can't rewrite append only file in background: %s", error)
             self._ok = False
             self._failures += 1
-            self._retry_if_first()
+            self._retry_if_first(error)
             raise
         log.info("Background append only file rewriting started by pid %d", child.pid)
         self._file.persistence.on_aof_changed()
@@ -196,13 +197,13 @@ class AofRewriter:
         for path in (temp_path, temporary_rdb_path(child.pid)):
             with contextlib.suppress(OSError):
                 HOST.unlink(path)
-        self._retry_if_first()
+        self._retry_if_first(OSError(errno.EIO, "the rewrite has failed, see the log"))
 
-    def _retry_if_first(self) -> None:
+    def _retry_if_first(self, error: OSError) -> None:
         """Start over after a rewrite has failed to create the AOF."""
         if self._file.is_waiting:
             files = self._file.files
-            self._file.discard()
+            self._file.on_first_rewrite_failed(error)
             if files.lock.is_held:  # Otherwise the file is that of another node in this directory.
                 log.info("Removing the temp incr aof file %s in the background", files.temporary_increment.name)
                 with contextlib.suppress(OSError):

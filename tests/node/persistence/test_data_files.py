@@ -105,22 +105,32 @@ def test_deleted_lock_file_is_replaced(processes: Processes, settings: dict[str,
         processes.node(dir=str(directory), **settings)
 
 
-def test_node_stops_appending_to_an_aof_that_another_node_has_taken(processes: Processes) -> None:
-    first = processes.node(appendonly="yes", appendfsync="always")
+@pytest.mark.parametrize("has_second_left", [True, False])
+@pytest.mark.parametrize("appendfsync", ["always", "everysec"])
+def test_node_rebuilds_an_aof_that_another_node_has_taken(
+    processes: Processes, appendfsync: str, has_second_left: bool
+) -> None:
+    first = processes.node(appendonly="yes", appendfsync=appendfsync, save="3600 1")
     first.call("SET", "k", "old")
     (process := psutil.Process(first.process.pid)).suspend()
-    next(first.directory.rglob("*.lock")).unlink()
-    second = processes.node(dir=str(first.directory), appendonly="yes")
-    process.resume()
-    wait_until(lambda: not first.has_complete_aof(), "the first node has noticed")
-    with pytest.raises(ResponseError, match="TRYAGAIN"):
-        first.call("SET", "k", "first")
+    for lock in first.directory.rglob("*.lock"):
+        lock.unlink()
+    second = processes.node(dir=str(first.directory), appendonly="yes", save="3600 1")
     second.call("SET", "k", "second")
-    second.stop()
-    wait_until(lambda: "belongs to another node" in first.log(), "the first node has tried a rewrite")
+    if has_second_left:
+        second.stop()
+    process.resume()
+    wait_until(lambda: "Rebuilding the AOF" in first.log(), "the first node has noticed")
+    if not has_second_left:
+        with pytest.raises(ResponseError, match=r"MISCONF .* in use by another node"):
+            first.call("SET", "k", "first")
+        second.stop()
+    wait_until(lambda: first.has_complete_aof() and b"write_error:none" in first.call("INFO"), "the rewrite ends")
+    first.call("SET", "k", "first")
+    first.call("WAITAOF", 1, 0, 0)
     first.kill()
-    second.start()
-    assert second.call("GET", "k") == b"second"
+    first.start()
+    assert first.call("GET", "k") == b"first"
 
 
 @pytest.mark.parametrize("own", [{}, {"dbfilename": "b.rdb"}, {"appendonly": "yes", "appendfilename": "b.aof"}])
