@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
@@ -36,6 +37,8 @@ PAUSE_MAX_MS = 2_000
 """The write pause ends after this long, even if this process dies."""
 ATTEMPTS_MAX = 30
 RETRY_S = 1.0
+_REPLICA_INFO = re.compile(r"ip=(.*?),port=([1-9]\d*)")
+"""A replica's line in INFO. A tool that fetches a snapshot has port 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +71,14 @@ class Manifest:
     cluster_id: str = ""
     """Like `cluster_name`, it is empty if the source had none."""
     cluster_name: str = ""
+    addresses: tuple[str, ...] = ()
+    """Those of the source's nodes. They identify a source without an ID. The backups of 0.3.0 do not have them."""
+
+    def has_other_source(self, other: Manifest) -> bool:
+        """Return whether the two backups are known to be of different clusters or servers."""
+        if self.cluster_id and other.cluster_id:
+            return self.cluster_id != other.cluster_id
+        return bool(self.addresses and other.addresses) and {*self.addresses}.isdisjoint(other.addresses)
 
     def render(self) -> str:
         """Return the text of manifest.json."""
@@ -95,7 +106,12 @@ def read_manifest(directory: Location) -> Manifest:
         manifest = Manifest(
             float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error, key_counts
         )
-        return replace(manifest, cluster_id=fields.get("cluster_id", ""), cluster_name=fields.get("cluster_name", ""))
+        return replace(
+            manifest,
+            cluster_id=fields.get("cluster_id", ""),
+            cluster_name=fields.get("cluster_name", ""),
+            addresses=tuple(fields.get("addresses", ())),
+        )
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -156,11 +172,23 @@ def take_backup(
             catalog = _save_catalog(primaries, writer)
             counts = tuple(primary.key_count for primary in primaries)
             manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence, *catalog, counts)
-            manifest = replace(manifest, cluster_id=primaries[0].cluster_id, cluster_name=primaries[0].cluster_name)
+            manifest = replace(
+                manifest,
+                cluster_id=primaries[0].cluster_id,
+                cluster_name=primaries[0].cluster_name,
+                addresses=_list_addresses(seeds, primaries),
+            )
             writer.commit(manifest.render().encode())
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
     return manifest
+
+
+def _list_addresses(seeds: Sequence[Address], primaries: Sequence[Member]) -> tuple[str, ...]:
+    """Include the replicas, so that a backup after a failover still has an address in common with the earlier ones."""
+    replicas = (_REPLICA_INFO.match(value) for primary in primaries for value in primary.info.values())
+    addresses = {*seeds, *(each.address for each in primaries), *(Address(it[1], int(it[2])) for it in replicas if it)}
+    return tuple(sorted(map(str, addresses)))
 
 
 def _save_catalog(members: Sequence[Member], writer: Writer) -> tuple[ShardFile | None, str]:

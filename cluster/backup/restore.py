@@ -36,7 +36,7 @@ from ..admin.plan import Address
 from ..admin.topology import Member
 from ..admin.values import AnyValue, estimate_bytes, linked_keys_of, to_payload
 from ..errors import NodeRefused, OperatorError
-from .create import ShardFile, list_backups, read_manifest, try_read_manifest
+from .create import Manifest, ShardFile, list_backups, read_manifest, try_read_manifest
 from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
 from .retention import can_replace
@@ -57,9 +57,14 @@ def newest_backup(directory: Location, allowed: Collection[Risk] = ()) -> Locati
         raise OperatorError(f"{directory} contains no backup")
     read_manifest(max(inside, key=str))  # If that is damaged, it may have been the newest.
     found = [(path, each) for path in inside if (each := try_read_manifest(path))]
-    newest = {each.cluster_id: (path, each) for path, each in found if each.cluster_id}
+    newest: dict[Location, Manifest] = {}
+    for path, each in reversed(found):
+        if (each.cluster_id or each.addresses) and all(map(each.has_other_source, newest.values())):
+            newest[path] = each
     if len(newest) > 1:
-        choices = ", ".join(f"{path} ({each.cluster_name or each.cluster_id})" for path, each in newest.values())
+        choices = ", ".join(
+            f"{path} ({each.cluster_name or each.cluster_id or each.addresses[0]})" for path, each in newest.items()
+        )
         raise OperatorError(f"{directory} has backups of several clusters. Name one. The newest of each are: {choices}")
     chosen, manifest = found[-1]
     if fuller := [path for path, each in found if not can_replace(manifest, each)]:

@@ -13,12 +13,10 @@ from .create import Manifest, list_backups, try_read_manifest
 from .storage import Location, delete_backup
 
 
-def delete_old(
-    directory: Location, keep: int, allowed: Collection[Risk] = (), *, cluster_id: str | None = None
-) -> None:
+def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *, own: Manifest | None = None) -> None:
     """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered.
 
-    The backups of other clusters than `cluster_id` neither count nor are deleted. The default is the newest's ID.
+    Backups with another source than `own` neither count nor are deleted. The default is the newest backup.
 
     Raises:
         LossRefused: If an old backup stays because no later one can replace it. The other old backups are deleted.
@@ -26,9 +24,8 @@ def delete_old(
     manifests = [
         (path, try_read_manifest(path)) for path in list_backups(directory) if re.fullmatch("[0-9].*Z", path.name)
     ]
-    if cluster_id is None:
-        cluster_id = next((each.cluster_id for _, each in reversed(manifests) if each), "")
-    found = [(path, each) for path, each in manifests if each is None or each.cluster_id in ("", cluster_id)]
+    own = own or next((each for _, each in reversed(manifests) if each), None)
+    found = [(path, each) for path, each in manifests if not (each and own and each.has_other_source(own))]
     kept = [each for _, each in found[-keep:] if each]
     losses = _find_losses([(path.name, each) for path, each in found if each])
     reasons = []

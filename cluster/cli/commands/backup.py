@@ -18,7 +18,7 @@ from ..._util.terminal import counted
 from ...admin.catalog import change_catalog
 from ...admin.losses import Risk
 from ...admin.topology import read_topology
-from ...backup.create import read_manifest, take_backup
+from ...backup.create import Manifest, read_manifest, take_backup
 from ...backup.restore import ProgressCallback, newest_backup, read_saved_entries
 from ...backup.restore import restore as restore_backup
 from ...backup.retention import delete_old
@@ -87,16 +87,16 @@ def backup(
         try:
             if target.local is not None:
                 target.local.reload()  # Its nodes may have been restarted.
-            _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
+            own = _back_up(operator, target, path / datetime.now(UTC).strftime(_TIME_FORMAT), diskless=diskless)
             if keep is not None:
-                delete_old(path, keep, allowed, cluster_id=target.identity.cluster_id)
+                delete_old(path, keep, allowed, own=own)
         except OperatorError as error:
             operator.console.print(f"{datetime.now(UTC):%F %T} {error}", style="red", markup=False, soft_wrap=True)
         due = max(due + period_s, time.monotonic())
         time.sleep(max(0.0, due - time.monotonic()))
 
 
-def _back_up(operator: Operator, target: Target, directory: Location, *, diskless: bool) -> None:
+def _back_up(operator: Operator, target: Target, directory: Location, *, diskless: bool) -> Manifest:
     started_s = time.monotonic()
     with _bar(operator, "saving") as (bar, task):
         manifest = take_backup(
@@ -116,6 +116,7 @@ def _back_up(operator: Operator, target: Target, directory: Location, *, diskles
     except OperatorError as error:
         message = f"The backup is complete, but was not recorded for monitoring: {error}"
         operator.console.print(message, style="yellow", markup=False)
+    return manifest
 
 
 def _record_backup(target: Target, started_s: float) -> None:

@@ -18,7 +18,7 @@ from pyredis_cluster.backup.storage import is_backup, open_writer
 from pyredis_cluster.errors import OperatorError
 
 from tests.cluster.cli.test_cli import run, succeed
-from tests.support.processes import Processes
+from tests.support.processes import Processes, wait_until
 
 
 @pytest.mark.parametrize("name", [".", "../volume", "../link"])
@@ -94,6 +94,21 @@ def test_last_backup_before_a_loss_is_kept(
     assert [path.name for path in list_backups(tmp_path)] == [f"{number}Z" for number in kept]
 
 
+def test_backups_of_servers_without_an_id_are_told_apart_also_after_a_failover(
+    processes: Processes, tmp_path: Path
+) -> None:
+    root, (old, new, other) = tmp_path / "backups", (processes.node() for _ in range(3))
+    new.call("REPLICAOF", "127.0.0.1", old.port)
+    wait_until(lambda: b"state=online" in old.call("INFO", "replication"), "the replica is in sync")
+    succeed("backup", root / "0Z", "--cluster", other.port)
+    succeed("backup", root / "1Z", "--cluster", old.port)
+    new.call("REPLICAOF", "NO", "ONE")
+    succeed("backup", root / "2Z", "--cluster", new.port)
+    delete_old(root, 1)
+    assert [path.name for path in list_backups(root)] == ["0Z", "2Z"]
+    assert "several clusters" in run("restore", root, "--cluster", other.port).output
+
+
 def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Processes, tmp_path: Path) -> None:
     root, nodes = tmp_path / "backups", {name: processes.node(cluster_enabled="yes") for name in ("shop", "staging")}
     for name, node in nodes.items():
@@ -103,7 +118,7 @@ def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Proc
         node.call("SET", "k", name)
     for number, name in enumerate(["shop", "shop", "staging", "staging"]):
         succeed("backup", root / f"{number}Z", "--cluster", nodes[name].port)
-    delete_old(root, 1, cluster_id=read_manifest(root / "3Z").cluster_id)
+    delete_old(root, 1, own=read_manifest(root / "3Z"))
     assert [path.name for path in list_backups(root)] == ["0Z", "1Z", "3Z"]
 
     restore = "restore", "--replace", "--cluster", nodes["shop"].port
