@@ -71,7 +71,7 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, u
 def _list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
     old = read_settings(member.connection, _PERSISTENCE)
     new = _predict_settings(member, old, settings)
-    if not _is_persistent(new) and new != old:
+    if not is_persistent(new) and new != old:
         problem = f"{member.address} would stop saving its keys, so a restart of its shard would lose them"
         yield Loss(Risk.DATA, problem, "Keep `appendonly` or `save`")
     elif member.is_sync and (old["appendonly"], new["appendonly"]) == ("yes", "no"):
@@ -88,17 +88,28 @@ def list_newcomer_losses(
     """
 
     def saves_keys(node: Member) -> bool:
-        return _is_persistent(_predict_settings(node, read_settings(node.connection, _PERSISTENCE), settings))
+        return is_persistent(_predict_settings(node, read_settings(node.connection, _PERSISTENCE), settings))
 
     volatile = [node for node in newcomers if not (node.myself.is_witness or saves_keys(node))]
     holders = (each for each in topology.members.values() if each.key_count)
-    if volatile and any(_is_persistent(read_settings(each.connection, _PERSISTENCE)) for each in holders):
+    if volatile and any(is_persistent(read_settings(each.connection, _PERSISTENCE)) for each in holders):
         for node in volatile:
             problem = f"{node.address} would join without saving its keys, which the cluster's other nodes do"
-            yield Loss(Risk.DATA, problem, "Give it `appendonly` or `save`")
+            yield Loss(Risk.DATA, problem, "Add `appendonly` or `save` to its config file")
 
 
-def _is_persistent(settings: Mapping[str, str]) -> bool:
+def list_move_losses(source: Member, target: Member) -> Iterator[Loss]:
+    """Yield a loss if keys that a primary saves would move to a primary that saves nothing."""
+    with suppress(NodeRefused):  # CONFIG may be forbidden.
+        target_saves, source_saves = (
+            is_persistent(read_settings(it.connection, _PERSISTENCE)) for it in (target, source)
+        )
+        if source.key_count and source_saves and not target_saves:
+            problem = f"{target.address} does not save its keys, as {source.address} does"
+            yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save` with `config set`")
+
+
+def is_persistent(settings: Mapping[str, str]) -> bool:
     return settings.get("appendonly") != "no" or settings.get("save") != ""
 
 

@@ -19,6 +19,7 @@ from ..admin.acl import describe_differences, list_users
 from ..admin.catalog import read_catalog, read_status
 from ..admin.connections import in_parallel
 from ..admin.durability import MIN_REPLICAS
+from ..admin.evictions import is_persistent
 from ..admin.recovery import describe_outages
 from ..admin.settings import read_shared_settings
 from ..admin.topology import Member, NodeView, Topology, on_each
@@ -166,7 +167,7 @@ def _check_catalog(members: Sequence[Member]) -> Iterator[Finding]:
 
 
 def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator[Finding]:
-    """Compare each replica's settings with its primary's, except those that are already `reported`."""
+    """Compare the primaries' persistence, and each replica's settings with its primary's unless they are `reported`."""
     by_id = {}
     results = on_each(lambda member: read_shared_settings(member.connection), members)
     for member, result in zip(members, results, strict=True):
@@ -174,6 +175,10 @@ def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator
             yield Finding(Kind.CATALOG_UNREADABLE, f"cannot compare the settings of {member.address}")
         else:
             by_id[member.node_id] = member, result
+    holders = [(member, is_persistent(own)) for member, own in by_id.values() if member.myself.slot_count]
+    if any(saves for _, saves in holders):
+        for member in (member for member, saves in holders if not saves):
+            yield Finding(Kind.SETTINGS_DIFFER, f"{member.address} does not save its keys, as other primaries do")
     for replica, own in by_id.values():
         if replica.myself.primary_id not in by_id:
             continue

@@ -158,8 +158,8 @@ class Kind(Enum):
         "Use `config set` to give all the same. If that does not help, check their bus connections.",
     )
     SETTINGS_DIFFER = (
-        "warning", "tools", "A replica has other settings than its primary",
-        "A failover would change how the shard behaves. Give all nodes the same value with `config set`.",
+        "warning", "tools", "The nodes have different settings",
+        "A failover or a reshard would change how keys are treated. Give all nodes the same value with `config set`.",
     )
     MODULES_DIFFER = (
         "warning", "tools", "The nodes have different modules",

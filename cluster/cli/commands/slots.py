@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,6 +14,7 @@ from rich.progress import Progress as Bar
 from ..._util.invocation import format_command
 from ...admin.balance import SlotUsage, plan_balance
 from ...admin.durability import allowing_data_loss, describe_replica_shortage, unsafe_in_sync_mode
+from ...admin.evictions import list_move_losses
 from ...admin.losses import Loss, Risk, require_allowed
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
@@ -81,7 +82,7 @@ max_rate_option = click.option(
 @click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--start-over", "--afresh", is_flag=True, help="Discard an unfinished reshard to this target.")
-@allow_options(Risk.EVICTION)
+@allow_options(Risk.DATA, Risk.EVICTION)
 @max_rate_option
 @with_named_target
 def reshard(
@@ -123,7 +124,7 @@ def reshard(
             )
         _show_goals(operator, topology, request.goals)
         if unfinished is None:
-            _require_writable_targets(topology, moves)
+            _require_safe_targets(topology, moves, allowed)
             if _show_memory(operator, topology, moves) and not dry_run:
                 require_allowed(
                     [Loss(Risk.EVICTION, "the keys do not fit", "Raise the limit, move fewer slots")], allowed
@@ -156,10 +157,11 @@ def _plan_moves(topology: Topology, requested: ReshardRequest) -> list[Move]:
     return reshard_plan(topology.owned, source_ids, receiver.node_id, requested.slot_count)
 
 
-def _require_writable_targets(topology: Topology, moves: Sequence[Move]) -> None:
+def _require_safe_targets(topology: Topology, moves: Sequence[Move], allowed: Collection[Risk]) -> None:
     for move in moves:
         if problem := describe_replica_shortage(topology.members[move.target]):
             raise PlanError(f"{problem} Nothing was changed.")
+        require_allowed(list_move_losses(topology.members[move.source], topology.members[move.target]), allowed)
 
 
 def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -> None:
@@ -275,6 +277,7 @@ def weight_value(text: str) -> tuple[str, float]:
 @click.option("--use-empty-primaries", is_flag=True, help="Give slots to primaries that have none.")
 @click.option("--dry-run", is_flag=True, help="Show the moves without making them.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@allow_options(Risk.DATA)
 @max_rate_option
 @with_named_target
 def rebalance(
@@ -287,6 +290,7 @@ def rebalance(
     use_empty_primaries: bool,
     dry_run: bool,
     yes: bool,
+    allowed: frozenset[Risk],
     max_rate: int | None,
 ) -> None:
     """Even out the primaries' slots, memory, keys or CPU time.
@@ -311,7 +315,7 @@ def rebalance(
             moves = _balance_slots(operator, topology, owned, by_id, threshold_percent)
         if not moves:
             return
-        _require_writable_targets(topology, moves)
+        _require_safe_targets(topology, moves, allowed)
         goals = plan_goals(moves, topology)
     if dry_run:
         return

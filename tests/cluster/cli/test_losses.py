@@ -85,7 +85,7 @@ def test_replica_with_too_low_a_limit_is_neither_promoted_nor_added() -> None:
     assert "has a maxmemory of 1 " in fail("add-node", f"127.0.0.1:{port}", "--replica")
 
 
-def test_node_that_saves_nothing_is_added_only_with_the_flag() -> None:
+def test_node_that_saves_nothing_gets_keys_only_with_the_flag() -> None:
     create("--nodes", 2, "--replicas", 1, "--set", "appendonly=yes")
     port = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[1].port
     succeed("call", "set", "k", "v")
@@ -93,6 +93,10 @@ def test_node_that_saves_nothing_is_added_only_with_the_flag() -> None:
     succeed("call", "--cluster", port, "config", "set", "appendonly", "no", "save", "")
     assert "would join without saving" in fail("add-node", f"127.0.0.1:{port}")
     succeed("add-node", f"127.0.0.1:{port}", "--allow-data-loss")
+    assert "does not save its keys" in fail("rebalance", "--use-empty-primaries", "--yes")
+    assert "does not save its keys" in fail("reshard", "--to", port, "--slots", 1, "--yes")
+    succeed("reshard", "--to", port, "--slots", 1, "--yes", "--allow-data-loss")
+    assert "does not save its keys" in succeed("check")
 
 
 def test_target_keeps_its_keys_if_the_limit_falls_during_a_reshard(monkeypatch: pytest.MonkeyPatch) -> None:
