@@ -178,11 +178,11 @@ class FullSync(Handler):
             self.links.remove(link)
         if self.links:
             self.on_drained()
+        elif self._child_ok is not None:  # The child has ended. Any child that is running now is another one.
+            self._finish(False)
         elif self.marker is not None:
             log.warning("Diskless rdb transfer, last replica dropped, killing fork child.")
             self._persistence.kill_child()
-        elif self._fd >= 0:
-            self._finish(False)
         elif not self._config.save:
             self._persistence.kill_child()
 

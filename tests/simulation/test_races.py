@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.membership import add_node, forget_node
@@ -187,3 +189,19 @@ def test_unreplicated_write_stays_hidden_after_its_primary_has_restarted_alone(w
         primary.call("GET", "b")
     primary.call("CONFIG", "SET", "min-sync-replicas", 0)
     assert primary.call("GET", "b") == b"1"
+
+
+@simulated(topology="standalone", limits={"replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100})
+def test_full_sync_ends_if_its_replica_leaves_after_the_child(world: World) -> None:
+    primary, _ = world.nodes
+    primary.call("SET", "k", Random(0).randbytes(700))  # The socket, the output and the pipe together can hold it.
+    world.network.buffer_bytes = 500
+    with primary.connect() as stalled:
+        stalled.call("REPLCONF", "capa", "eof")
+        stalled.begin([("PSYNC", "?", -1)])
+        wait_for(world, lambda: primary.data.replication.primary.full_sync and not primary.process.children)
+        world.scheduler.sleep(0.3)
+        primary.call("BGSAVE")
+    world.scheduler.sleep(0.3)
+    assert primary.data.replication.primary.full_sync is None
+    assert primary.data.persistence.has_file
