@@ -204,4 +204,4 @@ def test_full_sync_ends_if_its_replica_leaves_after_the_child(world: World) -> N
         primary.call("BGSAVE")
     world.scheduler.sleep(0.3)
     assert primary.data.replication.primary.full_sync is None
-    assert primary.data.persistence.has_file
+    assert primary.data.persistence.changes == 0
