@@ -63,6 +63,11 @@ class Replies:
             # Under Sentinel, it loses "all writes that it accepts until it is demoted".
             self._add_window((0, SLOT_COUNT - 1), lost[0].time_s if lost else reply.time_s, [copy.node])
 
+    def on_blocked(self, copy: Copy) -> None:
+        """Allow a replaced primary to find no element for a blocking pop, as it may for any other read."""
+        if copy.shard.leader is not copy and not self._world.settings.is_sync:
+            self._add_window((0, SLOT_COUNT - 1), self._world.scheduler.now_s, [copy.node])
+
     def _check_replicated(self, leader: Copy, version: Version) -> None:
         """Check the chosen set, and any later one that the voters may choose."""
         if (chosen := leader.data.cluster.core.leadership.chosen) is not None:

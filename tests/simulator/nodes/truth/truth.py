@@ -203,6 +203,8 @@ class Truth:
         self.check_wait(copy, call)
         if call.is_direct and call.has_answer:
             self._add_reply(copy, call, [each for each in calls if each.command.is_write or each.command.reads_keys])
+        elif call.is_direct and not call.reply:
+            self.replies.on_blocked(copy)
 
     def _add_reply(self, copy: Copy, call: Call, uses: list[Call]) -> None:
         """Record a reply, unless all its uses of the data have been rejected."""
