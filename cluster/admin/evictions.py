@@ -9,21 +9,19 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
-from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.execution.memory.eviction_pool import rank_policy
 from pyredis_cluster.node.protocol.errors import CommandError
 
 from .._util.terminal import counted
 from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
 from .connections import AdminConnection
-from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
-from .settings import read_settings
+from .persistence import PERSISTENCE_SETTINGS, list_persistence_losses
+from .settings import predict_settings
 from .topology import Member, Topology, parse_info
 from .waiting import wait_for
 
 INDEXING_TIMEOUT_S = 600.0
-_PERSISTENCE = ("appendonly", "save")
 
 
 def list_setting_losses(topology: Topology, settings: Mapping[str, str | None]) -> Iterator[Loss]:
@@ -39,15 +37,15 @@ def list_setting_losses(topology: Topology, settings: Mapping[str, str | None]) 
     for member in (each for each in topology.members.values() if not each.myself.is_witness):
         with suppress(CommandError):  # The node rejects the whole change.
             yield from _list_memory_losses(member, settings, unmeasured=unmeasured)
-            if (member.key_count or unmeasured) and settings.keys() & _PERSISTENCE:
-                yield from _list_persistence_losses(member, settings)
+            if (member.key_count or unmeasured) and settings.keys() & PERSISTENCE_SETTINGS:
+                yield from list_persistence_losses(member, settings)
 
 
 def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, unmeasured: str) -> Iterator[Loss]:
     old_bytes, old_policy = int(member.info["maxmemory"]), member.info["maxmemory_policy"]
     old_backlog_bytes = int(member.info.get("repl_backlog_size", 0))
     old = {"maxmemory": str(old_bytes), "maxmemory-policy": old_policy, "repl-backlog-size": str(old_backlog_bytes)}
-    new = _predict_settings(member, old, settings)
+    new = predict_settings(member, old, settings)
     limit_bytes, policy, backlog_bytes = int(new["maxmemory"]), new["maxmemory-policy"], int(new["repl-backlog-size"])
     # The backlog counts towards the limit, and any writes fill it in the end.
     growth_bytes = max(0, backlog_bytes - int(member.info.get("mem_replication_backlog", 0)))
@@ -66,61 +64,6 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, u
     elif unmeasured:
         problem = f"the shard of {unmeasured} is down or loading, and may not fit into {limit_bytes:,} bytes"
         yield Loss(Risk.EVICTION, problem, "Wait until it is back")
-
-
-def _list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
-    old = read_settings(member.connection, _PERSISTENCE)
-    new = _predict_settings(member, old, settings)
-    if not is_persistent(new) and new != old:
-        problem = f"{member.address} would stop saving its keys, so a restart of its shard would lose them"
-        yield Loss(Risk.DATA, problem, "Keep `appendonly` or `save`")
-    elif member.is_sync and (old["appendonly"], new["appendonly"]) == ("yes", "no"):
-        yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
-
-
-def list_newcomer_losses(
-    topology: Topology, newcomers: Iterable[Member], settings: Mapping[str, str | None]
-) -> Iterator[Loss]:
-    """Yield a loss for each joining node that would not save keys that the cluster saves now.
-
-    Args:
-        settings: The catalog's entries, which override a node's config file.
-    """
-
-    def saves_keys(node: Member) -> bool:
-        return is_persistent(_predict_settings(node, read_settings(node.connection, _PERSISTENCE), settings))
-
-    volatile = [node for node in newcomers if not (node.myself.is_witness or saves_keys(node))]
-    holders = (each for each in topology.members.values() if each.key_count)
-    if volatile and any(is_persistent(read_settings(each.connection, _PERSISTENCE)) for each in holders):
-        for node in volatile:
-            problem = f"{node.address} would join without saving its keys, which the cluster's other nodes do"
-            yield Loss(Risk.DATA, problem, "Add `appendonly` or `save` to its config file")
-
-
-def list_move_losses(source: Member, target: Member) -> Iterator[Loss]:
-    """Yield a loss if keys that a primary saves would move to a primary that saves nothing."""
-    with suppress(NodeRefused):  # CONFIG may be forbidden.
-        target_saves, source_saves = (
-            is_persistent(read_settings(it.connection, _PERSISTENCE)) for it in (target, source)
-        )
-        if source.key_count and source_saves and not target_saves:
-            problem = f"{target.address} does not save its keys, as {source.address} does"
-            yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save` with `config set`")
-
-
-def is_persistent(settings: Mapping[str, str]) -> bool:
-    return settings.get("appendonly") != "no" or settings.get("save") != ""
-
-
-def _predict_settings(member: Member, old: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
-    new = {**old}
-    for name in old.keys() & changes:
-        if (value := changes[name]) is None:
-            new[name] = member.info.get(f"cluster_unset_{name.replace('-', '_')}", old[name])
-        else:
-            new |= Config().parse_shared({name: value})
-    return new
 
 
 def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:

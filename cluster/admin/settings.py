@@ -7,12 +7,13 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from itertools import chain
 
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import REDIS_MODULE_NAMES, by_name, is_shared
 
 from ..errors import NodeRefused
 from .connections import AdminConnection, in_parallel
-from .topology import Topology
+from .topology import Member, Topology
 
 _TABLE = by_name()
 _COMPARED = {each.name for each in _TABLE.values() if is_shared(each) and Flags.SENSITIVE not in each.flags}
@@ -39,6 +40,17 @@ def read_settings(connection: AdminConnection, patterns: Iterable[str]) -> dict[
 def read_shared_settings(connection: AdminConnection) -> dict[str, str]:
     """Return a node's values, apart from secrets and node-local directives."""
     return read_settings(connection, [*sorted(_COMPARED), _MODULE_DIRECTIVES])
+
+
+def predict_settings(member: Member, old: Mapping[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
+    """Return what a node's `old` settings would be after changes of the catalog. None unsets a setting."""
+    new = {**old}
+    for name in old.keys() & changes:
+        if (value := changes[name]) is None:
+            new[name] = member.info.get(f"cluster_unset_{name.replace('-', '_')}", old[name])
+        else:
+            new |= Config().parse_shared({name: value})
+    return new
 
 
 def apply_settings(connection: AdminConnection, values: Mapping[str, str]) -> None:

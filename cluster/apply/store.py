@@ -21,8 +21,9 @@ from ..admin.catalog import (
     set_entries,
 )
 from ..admin.durability import SYNC_SETTINGS
-from ..admin.evictions import list_newcomer_losses, list_setting_losses
+from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
+from ..admin.persistence import list_newcomer_losses
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
 from .observe import Observation

@@ -19,7 +19,7 @@ from ..admin.acl import describe_differences, list_users
 from ..admin.catalog import read_catalog, read_status
 from ..admin.connections import in_parallel
 from ..admin.durability import MIN_REPLICAS
-from ..admin.evictions import is_persistent
+from ..admin.persistence import is_persistent
 from ..admin.recovery import describe_outages
 from ..admin.settings import read_shared_settings
 from ..admin.topology import Member, NodeView, Topology, on_each
@@ -178,7 +178,7 @@ def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator
     holders = [(member, is_persistent(own)) for member, own in by_id.values() if member.myself.slot_count]
     if any(saves for _, saves in holders):
         for member in (member for member, saves in holders if not saves):
-            yield Finding(Kind.SETTINGS_DIFFER, f"{member.address} does not save its keys, as other primaries do")
+            yield Finding(Kind.SETTINGS_DIFFER, f"{member.address} does not save its keys, unlike the other primaries")
     for replica, own in by_id.values():
         if replica.myself.primary_id not in by_id:
             continue

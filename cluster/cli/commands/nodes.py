@@ -13,7 +13,7 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.catalog import read_catalog
 from ...admin.connections import Access, AdminConnection
-from ...admin.evictions import list_newcomer_losses, list_promotion_losses
+from ...admin.evictions import list_promotion_losses
 from ...admin.losses import Loss, Risk, require_allowed
 from ...admin.membership import (
     add_node,
@@ -23,6 +23,7 @@ from ...admin.membership import (
     forget_node,
     prepare_node,
 )
+from ...admin.persistence import list_newcomer_losses
 from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group

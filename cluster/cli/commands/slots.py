@@ -14,8 +14,8 @@ from rich.progress import Progress as Bar
 from ..._util.invocation import format_command
 from ...admin.balance import SlotUsage, plan_balance
 from ...admin.durability import allowing_data_loss, describe_replica_shortage, unsafe_in_sync_mode
-from ...admin.evictions import list_move_losses
 from ...admin.losses import Loss, Risk, require_allowed
+from ...admin.persistence import list_move_losses
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
