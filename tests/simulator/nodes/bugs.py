@@ -131,7 +131,7 @@ BUGS = {
     ),
     "first-rewrite-not-retried": Bug(
         "persistence.aof.rewrite:AofRewriter.begin",
-        "self._retry_if_first()",
+        "self._retry_if_first(error)",
         "pass",
         lambda settings: settings.has_aof and settings.replicas and settings.topology == "standalone",
         "no-forks empty-disk",
