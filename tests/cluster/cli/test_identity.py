@@ -145,9 +145,9 @@ def test_data_is_rescued_after_a_move_to_another_file_system() -> None:
     for line in ("set deleted 1", "save"):
         succeed("call", "--dir", "old", *line.split())
     shutil.copytree("old", ".pyredis-cluster", ignore=shutil.ignore_patterns("temp-*"))
+    for line in ("del deleted", "set added 1"):  # The node rejects writes once it notices that it cannot save.
+        succeed("call", "--dir", "old", *line.split())
     shutil.rmtree("old")
-    for line in ("del deleted", "set added 1"):
-        succeed("call", *line.split())
     assert "cannot save" in run("status").stderr
     for line in ("check", "restart", "restart --rolling"):
         assert "cannot save" in fail(*line.split())

@@ -44,7 +44,7 @@ def fill(cluster: LocalCluster) -> None:
 
 
 def connect(url: str, database: int = 0) -> closing[redis.Redis]:
-    client = redis.Redis.from_url(url, single_connection_client=True, retry=None)
+    client = redis.Redis.from_url(url, single_connection_client=True, retry=None, socket_timeout=120)
     client.execute_command("SELECT", database)
     return closing(client)
 
