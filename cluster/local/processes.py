@@ -99,7 +99,7 @@ def send_signal(process: ProcessHandle, signal_number: int) -> bool:
 
 
 def get_handle(pid: int) -> ProcessHandle:
-    """Return the handle of a child that has not been reaped."""
+    """Return the handle of a running process, or of a child that has not been reaped."""
     return ProcessHandle(pid, read_start_ticks(psutil.Process(pid)))
 
 
@@ -109,7 +109,7 @@ def find_by_pid_file(path: Path) -> ProcessHandle | None:
         process = psutil.Process(int(path.read_text()))
         is_pid_reused = process.create_time() > path.stat().st_mtime + _START_TIME_ERROR_S
         if not is_pid_reused and path.parent.samefile(process.cwd()):
-            return ProcessHandle(process.pid, read_start_ticks(process))
+            return get_handle(process.pid)
     return None
 
 
