@@ -76,9 +76,11 @@ class Manifest:
 
     def has_other_source(self, other: Manifest) -> bool:
         """Return whether the two backups are known to be of different clusters or servers."""
-        if self.cluster_id and other.cluster_id:
+        if not all(each.cluster_id or each.addresses for each in (self, other)):
+            return False
+        if self.cluster_id or other.cluster_id:
             return self.cluster_id != other.cluster_id
-        return bool(self.addresses and other.addresses) and {*self.addresses}.isdisjoint(other.addresses)
+        return {*self.addresses}.isdisjoint(other.addresses)
 
     def render(self) -> str:
         """Return the text of manifest.json."""

@@ -109,6 +109,14 @@ def test_backups_of_servers_without_an_id_are_told_apart_also_after_a_failover(
     assert "several clusters" in run("restore", root, "--cluster", other.port).output
 
 
+def test_server_without_an_id_keeps_the_backups_of_a_cluster_at_its_address(tmp_path: Path) -> None:
+    for number, cluster_id in enumerate(["shop", "", ""]):
+        (path := tmp_path / f"{number}Z").mkdir()
+        (path / "manifest.json").write_text(Manifest(0, (), cluster_id=cluster_id, addresses=("host:6379",)).render())
+    delete_old(tmp_path, 1)
+    assert [path.name for path in list_backups(tmp_path)] == ["0Z", "2Z"]
+
+
 def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Processes, tmp_path: Path) -> None:
     root, nodes = tmp_path / "backups", {name: processes.node(cluster_enabled="yes") for name in ("shop", "staging")}
     for name, node in nodes.items():
