@@ -6,8 +6,9 @@ A plan rests on what the nodes use now. What changes afterwards is up to each no
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import product
 
 from pyredis_cluster.node.execution.memory.eviction_pool import rank_policy
 from pyredis_cluster.node.protocol.errors import CommandError
@@ -16,7 +17,7 @@ from .._util.terminal import counted
 from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
 from .connections import AdminConnection
 from .losses import Loss, Risk
-from .persistence import PERSISTENCE_SETTINGS, list_persistence_losses
+from .persistence import PERSISTENCE_SETTINGS, list_newcomer_losses, list_persistence_losses
 from .settings import predict_settings
 from .topology import Member, Topology, parse_info
 from .waiting import wait_for
@@ -64,6 +65,31 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, u
     elif unmeasured:
         problem = f"the shard of {unmeasured} is down or loading, and may not fit into {limit_bytes:,} bytes"
         yield Loss(Risk.EVICTION, problem, "Wait until it is back")
+
+
+def list_joining_losses(
+    topology: Topology,
+    newcomers: Collection[Member],
+    *,
+    primaries: Iterable[Member],
+    settings: Mapping[str, str | None],
+) -> Iterator[Loss]:
+    """Yield a loss for each joining node that is too small for its shard, or that would not save its keys.
+
+    Args:
+        primaries: The nodes that a newcomer may have to replicate.
+        settings: The catalog's entries, which override a node's config file.
+    """
+    for node, primary in product(newcomers, primaries):
+        if settings.get("maxmemory") is None and not node.myself.is_witness:
+            yield from list_promotion_losses(node, primary)
+    if topology.is_sync:  # In sync mode, a new node is given an AOF.
+        return
+    try:
+        yield from list_newcomer_losses(topology, newcomers, settings)
+    except NodeRefused as error:
+        if error.code not in ("NOPERM", "ERR"):  # CONFIG may be forbidden or renamed.
+            raise
 
 
 def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:

@@ -21,9 +21,8 @@ from ..admin.catalog import (
     set_entries,
 )
 from ..admin.durability import SYNC_SETTINGS
-from ..admin.evictions import list_setting_losses
+from ..admin.evictions import list_joining_losses, list_setting_losses
 from ..admin.losses import Loss, Risk
-from ..admin.persistence import list_newcomer_losses
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
 from .observe import Observation
@@ -89,10 +88,11 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
     _require_enough_replicas(spec, cluster, writes)
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
     lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
-    # In sync mode, a new node is given an AOF.
-    newcomers = [cluster.nodes[node.id] for node in state.nodes if not (node.is_member or state.is_sync)]
+    newcomers = [cluster.nodes[node.id] for node in state.nodes if not node.is_member]
+    # A watcher may later make a new node the replica of any shard.
+    primaries = cluster.topology.primaries if spec.replicas else ()
     losses = (
-        *list_newcomer_losses(cluster.topology, newcomers, {**catalog, **writes}),
+        *list_joining_losses(cluster.topology, newcomers, primaries=primaries, settings={**catalog, **writes}),
         *list_setting_losses(cluster.topology, writes),
         *_list_member_losses(spec, state),
         *list_revocation_losses(members, request),

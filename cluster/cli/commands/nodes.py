@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -13,8 +13,8 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ...admin.catalog import read_catalog
 from ...admin.connections import Access, AdminConnection
-from ...admin.evictions import list_promotion_losses
-from ...admin.losses import Loss, Risk, require_allowed
+from ...admin.evictions import list_joining_losses
+from ...admin.losses import Risk, require_allowed
 from ...admin.membership import (
     add_node,
     choose_primary,
@@ -23,7 +23,6 @@ from ...admin.membership import (
     forget_node,
     prepare_node,
 )
-from ...admin.persistence import list_newcomer_losses
 from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group
@@ -139,21 +138,14 @@ def _prepare(
             raise OperatorError(problem)
         if options.replica and primary is None:
             primary = choose_primary(topology, member.location)
-        require_allowed(_list_joining_losses(topology, member, primary), options.allowed)
+        catalog = read_catalog(topology.members.values())
+        losses = list_joining_losses(topology, [member], primaries=[primary] if primary else [], settings=catalog)
+        require_allowed(losses, options.allowed)
         if names := ", ".join(prepare_node(topology, member)):
             operator.console.print(
                 f"{address} lacked the cluster's {names}. The catalog now has them, and overrides the nodes' files."
             )
     return primary
-
-
-def _list_joining_losses(topology: Topology, node: Member, primary: Member | None) -> Iterator[Loss]:
-    catalog = read_catalog(topology.members.values())
-    if primary and "maxmemory" not in catalog:
-        yield from list_promotion_losses(node, primary)
-    if not topology.is_sync:  # In sync mode, a new node is given an AOF.
-        with suppress(NodeRefused):  # CONFIG may be forbidden.
-            yield from list_newcomer_losses(topology, [node], catalog)
 
 
 @click.command("del-node")

@@ -9,7 +9,7 @@ from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.apply.observe import Observation
 from pyredis_cluster.apply.runner import MATCHES
 from pyredis_cluster.apply.store import plan_store
-from pyredis_cluster.errors import NodeRefused, OperatorError, PlanError
+from pyredis_cluster.errors import ClusterUnready, NodeRefused, OperatorError, PlanError
 
 from tests.simulation.test_slips import start_empty_node
 from tests.simulator.nodes.faults.planner import CLUSTER_NAME, start_runner, watching
@@ -115,6 +115,25 @@ def test_node_that_saves_nothing_does_not_join_a_cluster_that_does(world: World,
         start_runner(world, file_of([old, new]), allowed={Risk.DATA}).converge()
     else:
         start_runner(world, file_of([old, new], appendonly="yes")).converge()
+    assert len(new.core.nodes) == 2
+
+
+@pytest.mark.parametrize("remedy", ["flag", "setting"])
+@simulated(topology="cluster", shards=1, replicas=0)
+def test_node_that_is_too_small_does_not_become_a_replica(world: World, remedy: str) -> None:
+    [old] = world.data_nodes
+    start_runner(world, replace(file_of([old]), replicas=0)).converge()
+    old.call("SET", "k", "v")
+    new = start_empty_node(world)
+    new.call("CONFIG", "SET", "maxmemory", 2)
+    with pytest.raises(LossRefused, match="has a maxmemory of 2 bytes, but its shard needs"):
+        start_runner(world, file_of([old, new])).converge()
+    assert len(new.core.nodes) == 1
+    if remedy == "flag":
+        with pytest.raises(ClusterUnready, match="too low a maxmemory"):  # It joins, but does not count as healthy.
+            start_runner(world, file_of([old, new]), allowed={Risk.EVICTION}).converge()
+    else:
+        start_runner(world, file_of([old, new], maxmemory="1gb")).converge()
     assert len(new.core.nodes) == 2
 
 
