@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-VERSION = "0.3.0"
+VERSION = "0.4.0"
 """The single source of the package version, used by pyproject.toml, INFO and the C extension."""
 
 REDIS_VERSION = "8.8.0"
