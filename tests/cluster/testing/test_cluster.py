@@ -416,13 +416,18 @@ def test_node_can_use_a_fixed_port() -> None:
             pass
 
 
-def test_reset_empties_the_catalog(redis_cluster: LocalCluster) -> None:
-    ids = [node.call("CLUSTER", "MYID") for node in redis_cluster.nodes]
-    for primary in redis_cluster.nodes[:3]:
-        primary.call("FT.CREATE", "index", "SCHEMA", "title", "TEXT")
-        redis_cluster.reset()
-        assert not any(node.call("FT._LIST") for node in reversed(redis_cluster.nodes))
-    assert [node.call("CLUSTER", "MYID") for node in redis_cluster.nodes] == ids
-    redis_cluster.nodes[0].call("CATALOG", "SET", "requirepass", "new")
-    redis_cluster.reset()
-    assert not any(node.call("CATALOG", "GET") for node in redis_cluster.nodes)
+def test_reset_empties_the_catalog() -> None:
+    # Every node pauses to load the search engine for its first index. On a busy machine, the pause can outlast the
+    # default node timeout, and `reset` rightly replaces nodes that look failed.
+    with LocalCluster(settings={"cluster-node-timeout": 60_000}) as cluster:
+        ids = [node.call("CLUSTER", "MYID") for node in cluster.nodes]
+        cluster.nodes[0].call("FT.CREATE", "first", "SCHEMA", "title", "TEXT")
+        wait_until(lambda: all(node.call("FT._LIST") for node in cluster.nodes), "every node has the index")
+        for primary in cluster.nodes[:3]:
+            primary.call("FT.CREATE", "index", "SCHEMA", "title", "TEXT")
+            cluster.reset()
+            assert not any(node.call("FT._LIST") for node in reversed(cluster.nodes))
+        assert [node.call("CLUSTER", "MYID") for node in cluster.nodes] == ids
+        cluster.nodes[0].call("CATALOG", "SET", "requirepass", "new")
+        cluster.reset()
+        assert not any(node.call("CATALOG", "GET") for node in cluster.nodes)
