@@ -34,26 +34,30 @@ def list_newcomer_losses(
         settings: The catalog's entries, which override a node's config file.
     """
 
-    def saves_keys(node: Member) -> bool:
+    def would_save_keys(node: Member) -> bool:
         return is_persistent(predict_settings(node, read_settings(node.connection, PERSISTENCE_SETTINGS), settings))
 
-    volatile = [node for node in newcomers if not (node.myself.is_witness or saves_keys(node))]
-    holders = (each for each in topology.members.values() if each.key_count)
-    if volatile and any(is_persistent(read_settings(each.connection, PERSISTENCE_SETTINGS)) for each in holders):
+    volatile = [node for node in newcomers if not (node.myself.is_witness or would_save_keys(node))]
+    if volatile and _find_saving_holder(topology.members.values()):
         for node in volatile:
             problem = f"{node.address} would join without saving its keys, which the cluster's other nodes do"
             yield Loss(Risk.DATA, problem, "Add `appendonly` or `save` to its config file")
 
 
-def list_move_losses(source: Member, target: Member) -> Iterator[Loss]:
-    """Yield a loss if keys that a primary saves would move to a primary that saves nothing."""
+def list_move_losses(sources: Iterable[Member], target: Member) -> Iterator[Loss]:
+    """Yield a loss if keys that one of the sources saves would move to a primary that saves nothing."""
     with suppress(NodeRefused):  # CONFIG may be forbidden.
-        target_saves, source_saves = (
-            is_persistent(read_settings(it.connection, PERSISTENCE_SETTINGS)) for it in (target, source)
-        )
-        if source.key_count and source_saves and not target_saves:
+        if not _saves_keys(target) and (source := _find_saving_holder(sources)):
             problem = f"{target.address} does not save its keys, unlike {source.address}"
             yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save` with `config set`")
+
+
+def _find_saving_holder(nodes: Iterable[Member]) -> Member | None:
+    return next((node for node in nodes if node.key_count and _saves_keys(node)), None)
+
+
+def _saves_keys(node: Member) -> bool:
+    return is_persistent(read_settings(node.connection, PERSISTENCE_SETTINGS))
 
 
 def is_persistent(settings: Mapping[str, str]) -> bool:

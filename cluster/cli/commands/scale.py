@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterator
+
 import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
+from ...admin.catalog import read_catalog
+from ...admin.connections import Access, AdminConnection
+from ...admin.evictions import list_joining_losses
+from ...admin.losses import Loss, Risk, require_allowed
+from ...admin.persistence import list_move_losses
 from ...admin.plan import Address
-from ...admin.topology import read_topology
+from ...admin.topology import Topology, read_member, read_topology
 from ...apply.create import AGREEMENT_TIMEOUT_S
 from ...apply.runner import Runner
 from ...apply.spec import ClusterSpec
 from ...errors import OperatorError, PlanError
 from ...local.scale_plan import ScalePlan, plan_scale
 from ...local.target import Target
-from ..options import Operator, confirm, with_target
+from ..options import Operator, allow_options, confirm, with_target
 from .apply import show_plan
 from .slots import max_rate_option
 
@@ -27,6 +34,7 @@ from .slots import max_rate_option
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--start-over", is_flag=True, help="Discard an unfinished scale.")
 @max_rate_option
+@allow_options(Risk.DATA)
 @with_target
 def scale(
     operator: Operator,
@@ -37,6 +45,7 @@ def scale(
     yes: bool,
     start_over: bool,
     max_rate: int | None,
+    allowed: frozenset[Risk],
 ) -> None:
     """Add or remove shards of a local cluster, with their replicas.
 
@@ -64,7 +73,7 @@ def scale(
         return
     if plan is not None:
         try:
-            _carry_out(operator, target, plan, max_rate)
+            _carry_out(operator, target, plan, max_rate=max_rate, allowed=allowed)
         except OperatorError as error:
             raise OperatorError(f"{error}\nOnce that is resolved, run the same command again to resume.") from error
         operator.console.print(f"the cluster now has {counted(shards, 'shard')}")
@@ -98,13 +107,27 @@ def _to_spec(target: Target, plan: ScalePlan, max_rate: int | None = None) -> Cl
     return ClusterSpec(plan.shards, plan.replicas, nodes, keeps_spares=False, max_bytes_per_s=max_rate or 0)
 
 
-def _carry_out(operator: Operator, target: Target, plan: ScalePlan, max_rate: int | None) -> None:
+def _list_losses(topology: Topology, addresses: Collection[Address], access: Access) -> Iterator[Loss]:
+    """Yield a loss for each node at these addresses that may get saved keys, and would not save them."""
+    for primary in topology.primaries:
+        if primary.address in addresses:
+            yield from list_move_losses(topology.primaries, primary)
+    catalog = read_catalog(topology.members.values())
+    for address in {*addresses} - {each.address for each in topology.members.values()}:
+        with AdminConnection(address, access) as connection:
+            yield from list_joining_losses(topology, [read_member(connection)], primaries=(), settings=catalog)
+
+
+def _carry_out(
+    operator: Operator, target: Target, plan: ScalePlan, *, max_rate: int | None, allowed: Collection[Risk]
+) -> None:
     local, spec = target.require_local(), _to_spec(target, plan, max_rate)
     with local.lock(), read_topology(spec.nodes, target.access) as topology:
         if stopped := [node for node in local.nodes if node.port in plan.joining and not node.alive]:
             local.start(stopped, target.access)
         for port in sorted({*plan.joining} - {node.port for node in local.nodes}):
             target.start_new_node(topology, port)
+        require_allowed(_list_losses(topology, spec.nodes, target.access), allowed)
     # The directory is not locked meanwhile, so that a dead node can be started.
     Runner(spec, target.access, operator.console.print).converge()
     with local.lock(), interrupts.deferred():

@@ -99,6 +99,26 @@ def test_node_that_saves_nothing_gets_keys_only_with_the_flag() -> None:
     assert "does not save its keys" in succeed("check")
 
 
+@pytest.mark.parametrize("remedy", ["flag", "setting"])
+def test_scale_adds_no_node_that_saves_nothing_to_a_cluster_that_saves(remedy: str) -> None:
+    create("--nodes", 1, "--set", "save=''")
+    succeed("call", "config", "set", "appendonly", "yes")  # A new node does not inherit this.
+    succeed("call", "set", "k", "v")
+    assert "would join without saving" in fail("scale", "--shards", 2, "--yes")
+    assert "cluster_known_nodes:1" in succeed("call", "cluster", "info")
+    if remedy == "setting":
+        succeed("config", "set", "appendonly", "yes")
+    succeed("scale", "--shards", 2, *(["--allow-data-loss"] if remedy == "flag" else []))
+
+
+def test_scale_moves_no_saved_keys_to_a_primary_that_saves_nothing() -> None:
+    create("--nodes", 2, "--replicas", 0)
+    succeed("call", "set", "a", "in the second shard")
+    succeed("call", "--cluster", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, "config", "set", "save", "")
+    assert "does not save its keys" in fail("scale", "--shards", 1, "--yes")
+    succeed("scale", "--shards", 1, "--allow-data-loss")
+
+
 def test_target_keeps_its_keys_if_the_limit_falls_during_a_reshard(monkeypatch: pytest.MonkeyPatch) -> None:
     create("--nodes", 2, "--replicas", 0, "--set", "maxmemory-policy=allkeys-lru")
     port, start_job = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, reshard.start_job
