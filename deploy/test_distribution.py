@@ -17,9 +17,9 @@ import redis
 from pyredis_cluster.local.ports import PortClaims
 
 
-def run(directory: Path, *command: str) -> str:
+def run(directory: Path, *command: str, status: int = 0) -> str:
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=300)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done.stdout
 
 
@@ -42,7 +42,9 @@ def test_readme_examples_run(tmp_path: Path) -> None:
                 run(directory, *command)
         for code in programs:
             (tmp_path / "example.py").write_text(code)
-            if "def test_" in code:
+            if finding := re.search(r"# fails at (\S+)", code):  # The example has a bug for the fault sweep to find.
+                assert f"--redis-fault {finding[1]}" in run(tmp_path, "pytest", "example.py", status=1)
+            elif "def test_" in code:
                 run(tmp_path, "pytest", "example.py")
             else:
                 output = run(tmp_path, sys.executable, "example.py")
