@@ -30,7 +30,8 @@ from ..options import Operator, allow_options, with_target
 from .config import change_values
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-_TIME_FORMAT = "%Y-%m-%dT%H%M%SZ"
+_TIME_FORMAT = "%Y-%m-%dT%H%M%S.%fZ"
+"""With microseconds, so that jobs that share a directory and start together choose different names."""
 
 
 def period_value(text: str) -> int:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import sys
 import time
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -61,6 +63,19 @@ def test_empty_server_displaces_a_backup_only_with_the_flag(
     monkeypatch.setattr("pyredis_cluster.cli.commands.backup.time", clock)
     output = run("backup", good.parent, "--every=1h", "--keep=1", "--cluster", node.port, *flags).output
     assert is_backup(good) == ("--allow-backup-loss" in output) == (not flags)
+
+
+def test_jobs_that_start_in_the_same_second_each_take_a_backup(
+    processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    microseconds = itertools.count()
+    dates = SimpleNamespace(now=lambda zone: datetime(2027, 1, 1, microsecond=next(microseconds), tzinfo=zone))
+    monkeypatch.setattr("pyredis_cluster.cli.commands.backup.datetime", dates)
+    clock = SimpleNamespace(monotonic=time.monotonic, sleep=sys.exit)
+    monkeypatch.setattr("pyredis_cluster.cli.commands.backup.time", clock)
+    for node in (processes.node(), processes.node()):
+        run("backup", tmp_path / "saved", "--every=1h", "--keep=1", "--cluster", node.port)
+    assert sum(map(is_backup, (tmp_path / "saved").iterdir())) == 2
 
 
 @pytest.mark.parametrize("has_counts", [True, False], ids=["current", "0.3.0"])
