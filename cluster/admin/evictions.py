@@ -8,16 +8,16 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import product
 
 from pyredis_cluster.node.execution.memory.eviction_pool import rank_policy
 from pyredis_cluster.node.protocol.errors import CommandError
 
 from .._util.terminal import counted
 from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
+from .catalog import read_catalog
 from .connections import AdminConnection
 from .losses import Loss, Risk
-from .persistence import PERSISTENCE_SETTINGS, list_newcomer_losses, list_persistence_losses
+from .persistence import PERSISTENCE_SETTINGS, list_copy_losses, list_persistence_losses
 from .settings import predict_settings
 from .topology import Member, Topology, parse_info
 from .waiting import wait_for
@@ -67,29 +67,29 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, u
         yield Loss(Risk.EVICTION, problem, "Wait until it is back")
 
 
-def list_joining_losses(
+def list_placement_losses(
     topology: Topology,
-    newcomers: Collection[Member],
+    nodes: Iterable[Member],
     *,
-    primaries: Iterable[Member],
-    settings: Mapping[str, str | None],
+    primaries: Collection[Member] = (),
+    changes: Mapping[str, str | None] | None = None,
 ) -> Iterator[Loss]:
-    """Yield a loss for each joining node that is too small for its shard, or that would not save its keys.
+    """Yield a loss for each node that may be given keys, and would not save them or is too small for them.
 
     Args:
-        primaries: The nodes that a newcomer may have to replicate.
-        settings: The catalog's entries, which override a node's config file.
+        nodes: Members, and nodes that are about to join.
+        primaries: The shards that a node without a shard may have to replicate.
+        changes: The catalog entries that change first.
     """
-    for node, primary in product(newcomers, primaries):
-        if settings.get("maxmemory") is None and not node.myself.is_witness:
-            yield from list_promotion_losses(node, primary)
-    if topology.is_sync:  # In sync mode, a new node is given an AOF.
-        return
-    try:
-        yield from list_newcomer_losses(topology, newcomers, settings)
-    except NodeRefused as error:
-        if error.code not in ("NOPERM", "ERR"):  # CONFIG may be forbidden or renamed.
-            raise
+    members, changes = topology.members, changes or {}
+    on_joining = {**read_catalog(members.values()), **changes}  # The catalog overrides a new node's config file.
+    for node in (each for each in nodes if not each.myself.is_witness):
+        settings = changes if node.node_id in members else on_joining
+        if node.is_primary and not node.myself.ranges and settings.get("maxmemory") is None:
+            for primary in primaries:
+                yield from list_promotion_losses(node, primary)
+        if not topology.is_sync:  # In sync mode, every node is given an AOF.
+            yield from list_copy_losses(members.values(), node, settings)
 
 
 def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:

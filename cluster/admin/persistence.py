@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 
 from ..errors import NodeRefused
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .settings import predict_settings, read_settings
-from .topology import Member, Topology
+from .topology import Member
 
 PERSISTENCE_SETTINGS = ("appendonly", "save")
 
 
 def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
     """Yield a loss if new settings would stop a node from saving its keys."""
-    old = read_settings(member.connection, PERSISTENCE_SETTINGS)
+    old = _read_persistence(member)
     new = predict_settings(member, old, settings)
     if not is_persistent(new) and new != old:
         problem = f"{member.address} would stop saving its keys, so a restart of its shard would lose them"
@@ -25,39 +24,29 @@ def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) 
         yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
 
 
-def list_newcomer_losses(
-    topology: Topology, newcomers: Iterable[Member], settings: Mapping[str, str | None]
+def list_copy_losses(
+    sources: Iterable[Member], target: Member, settings: Mapping[str, str | None] | None = None
 ) -> Iterator[Loss]:
-    """Yield a loss for each joining node that would not save keys that the cluster saves now.
+    """Yield a loss if a node may be given keys that one of the sources saves, and would not save them.
 
     Args:
-        settings: The catalog's entries, which override a node's config file.
+        settings: The catalog entries that the target will have applied by then.
     """
-
-    def would_save_keys(node: Member) -> bool:
-        return is_persistent(predict_settings(node, read_settings(node.connection, PERSISTENCE_SETTINGS), settings))
-
-    volatile = [node for node in newcomers if not (node.myself.is_witness or would_save_keys(node))]
-    if volatile and _find_saving_holder(topology.members.values()):
-        for node in volatile:
-            problem = f"{node.address} would join without saving its keys, which the cluster's other nodes do"
-            yield Loss(Risk.DATA, problem, "Add `appendonly` or `save` to its config file")
-
-
-def list_move_losses(sources: Iterable[Member], target: Member) -> Iterator[Loss]:
-    """Yield a loss if keys that one of the sources saves would move to a primary that saves nothing."""
-    with suppress(NodeRefused):  # CONFIG may be forbidden.
-        if not _saves_keys(target) and (source := _find_saving_holder(sources)):
-            problem = f"{target.address} does not save its keys, unlike {source.address}"
-            yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save` with `config set`")
+    try:
+        if is_persistent(predict_settings(target, _read_persistence(target), settings or {})):
+            return
+        source = next((each for each in sources if each.key_count and is_persistent(_read_persistence(each))), None)
+    except NodeRefused as error:
+        if error.code in ("NOPERM", "ERR"):  # CONFIG may be forbidden or renamed.
+            return
+        raise
+    if source:
+        problem = f"{target.address} does not save its keys, unlike {source.address}"
+        yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save`, as with `config set`")
 
 
-def _find_saving_holder(nodes: Iterable[Member]) -> Member | None:
-    return next((node for node in nodes if node.key_count and _saves_keys(node)), None)
-
-
-def _saves_keys(node: Member) -> bool:
-    return is_persistent(read_settings(node.connection, PERSISTENCE_SETTINGS))
+def _read_persistence(node: Member) -> dict[str, str]:
+    return read_settings(node.connection, PERSISTENCE_SETTINGS)
 
 
 def is_persistent(settings: Mapping[str, str]) -> bool:

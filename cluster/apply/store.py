@@ -21,7 +21,7 @@ from ..admin.catalog import (
     set_entries,
 )
 from ..admin.durability import SYNC_SETTINGS
-from ..admin.evictions import list_joining_losses, list_setting_losses
+from ..admin.evictions import list_placement_losses, list_setting_losses
 from ..admin.losses import Loss, Risk
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
@@ -87,12 +87,15 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
         return None
     _require_enough_replicas(spec, cluster, writes)
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
-    lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
-    newcomers = [cluster.nodes[node.id] for node in state.nodes if not node.is_member]
-    # A watcher may later make a new node the replica of any shard.
+    layout_lines = [*_describe_layout(previous, spec)]
+    lines = [*layout_lines, *_describe_entries(current, changes)]
+    # Watchers take no flags, so this check covers every step that the new layout may lead to: any listed node may be
+    # given keys, and a node without a shard may become the replica of any shard.
+    listed = [node for node in state.nodes if node.is_listed and node.is_up]
+    placed = [cluster.nodes[node.id] for node in listed if layout_lines or not node.is_member]
     primaries = cluster.topology.primaries if spec.replicas else ()
     losses = (
-        *list_joining_losses(cluster.topology, newcomers, primaries=primaries, settings={**catalog, **writes}),
+        *list_placement_losses(cluster.topology, placed, primaries=primaries, changes=changes),
         *list_setting_losses(cluster.topology, writes),
         *_list_member_losses(spec, state),
         *list_revocation_losses(members, request),

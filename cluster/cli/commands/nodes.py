@@ -11,9 +11,8 @@ import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
-from ...admin.catalog import read_catalog
 from ...admin.connections import Access, AdminConnection
-from ...admin.evictions import list_joining_losses
+from ...admin.evictions import list_placement_losses
 from ...admin.losses import Risk, require_allowed
 from ...admin.membership import (
     add_node,
@@ -138,8 +137,7 @@ def _prepare(
             raise OperatorError(problem)
         if options.replica and primary is None:
             primary = choose_primary(topology, member.location)
-        catalog = read_catalog(topology.members.values())
-        losses = list_joining_losses(topology, [member], primaries=[primary] if primary else [], settings=catalog)
+        losses = list_placement_losses(topology, [member], primaries=[primary] if primary else [])
         require_allowed(losses, options.allowed)
         if names := ", ".join(prepare_node(topology, member)):
             operator.console.print(

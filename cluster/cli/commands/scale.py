@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
+from contextlib import ExitStack
 
 import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.catalog import read_catalog
 from ...admin.connections import Access, AdminConnection
-from ...admin.evictions import list_joining_losses
-from ...admin.losses import Loss, Risk, require_allowed
-from ...admin.persistence import list_move_losses
+from ...admin.evictions import list_placement_losses
+from ...admin.losses import Risk, require_allowed
 from ...admin.plan import Address
 from ...admin.topology import Topology, read_member, read_topology
 from ...apply.create import AGREEMENT_TIMEOUT_S
@@ -107,15 +106,15 @@ def _to_spec(target: Target, plan: ScalePlan, max_rate: int | None = None) -> Cl
     return ClusterSpec(plan.shards, plan.replicas, nodes, keeps_spares=False, max_bytes_per_s=max_rate or 0)
 
 
-def _list_losses(topology: Topology, addresses: Collection[Address], access: Access) -> Iterator[Loss]:
-    """Yield a loss for each node at these addresses that may get saved keys, and would not save them."""
-    for primary in topology.primaries:
-        if primary.address in addresses:
-            yield from list_move_losses(topology.primaries, primary)
-    catalog = read_catalog(topology.members.values())
-    for address in {*addresses} - {each.address for each in topology.members.values()}:
-        with AdminConnection(address, access) as connection:
-            yield from list_joining_losses(topology, [read_member(connection)], primaries=(), settings=catalog)
+def _require_no_losses(
+    topology: Topology, addresses: Collection[Address], access: Access, allowed: Collection[Risk]
+) -> None:
+    """Raise LossRefused if a node at one of the addresses would not save the keys that it may get."""
+    with ExitStack() as stack:
+        nodes = [each for each in topology.members.values() if each.address in addresses]
+        new = {*addresses} - {each.address for each in nodes}
+        nodes += [read_member(stack.enter_context(AdminConnection(address, access))) for address in new]
+        require_allowed(list_placement_losses(topology, nodes), allowed)
 
 
 def _carry_out(
@@ -127,7 +126,7 @@ def _carry_out(
             local.start(stopped, target.access)
         for port in sorted({*plan.joining} - {node.port for node in local.nodes}):
             target.start_new_node(topology, port)
-        require_allowed(_list_losses(topology, spec.nodes, target.access), allowed)
+        _require_no_losses(topology, spec.nodes, target.access, allowed)
     # The directory is not locked meanwhile, so that a dead node can be started.
     Runner(spec, target.access, operator.console.print).converge()
     with local.lock(), interrupts.deferred():

@@ -8,13 +8,14 @@ import pytest
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.apply.observe import Observation
 from pyredis_cluster.apply.runner import MATCHES
+from pyredis_cluster.apply.spec import ClusterSpec
 from pyredis_cluster.apply.store import plan_store
 from pyredis_cluster.errors import ClusterUnready, NodeRefused, OperatorError, PlanError
 
 from tests.simulation.test_slips import start_empty_node
 from tests.simulator.nodes.faults.planner import CLUSTER_NAME, start_runner, watching
 from tests.simulator.nodes.script import wait_for
-from tests.simulator.nodes.world import World
+from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
 from .test_runner import count_steps, file_of
@@ -109,7 +110,7 @@ def test_node_that_saves_nothing_does_not_join_a_cluster_that_does(world: World,
     old.call("SET", "k", "v")
     new = start_empty_node(world)
     new.call("CONFIG", "SET", "appendonly", "no", "save", "")
-    with pytest.raises(LossRefused, match="would join without saving"):
+    with pytest.raises(LossRefused, match="does not save its keys"):
         start_runner(world, file_of([old, new])).converge()
     if remedy == "flag":
         start_runner(world, file_of([old, new]), allowed={Risk.DATA}).converge()
@@ -135,6 +136,36 @@ def test_node_that_is_too_small_does_not_become_a_replica(world: World, remedy: 
     else:
         start_runner(world, file_of([old, new], maxmemory="1gb")).converge()
     assert len(new.core.nodes) == 2
+
+
+@pytest.mark.parametrize("layout", [{"shards": 2, "replicas": 0}, {"replicas": 1}], ids=["shard", "replica"])
+@simulated(topology="cluster", shards=1, replicas=0, persistence="always")
+def test_spare_that_has_stopped_saving_gets_no_keys(world: World, layout: dict[str, int]) -> None:
+    spec, spare = add_spare(world)
+    spare.call("CONFIG", "SET", "appendonly", "no", "save", "")
+    with pytest.raises(LossRefused, match="does not save its keys"):
+        start_runner(world, replace(spec, **layout)).converge()
+    start_runner(world, replace(spec, entries={"timeout": "900"})).converge()  # This gives the spare no keys.
+    start_runner(world, replace(spec, **layout), allowed={Risk.DATA}).converge()
+
+
+@simulated(topology="cluster", shards=1, replicas=0)
+def test_spare_that_is_too_small_does_not_become_a_replica(world: World) -> None:
+    spec, spare = add_spare(world)
+    spare.call("CONFIG", "SET", "maxmemory", 2)
+    with pytest.raises(LossRefused, match="has a maxmemory of 2 bytes"):
+        start_runner(world, replace(spec, replicas=1)).converge()
+    assert spare.call("ROLE")[0] == b"master"
+
+
+def add_spare(world: World) -> tuple[ClusterSpec, Node]:
+    """Give a cluster of one node a key and a spare node. Return the stored spec and the spare."""
+    [old] = world.data_nodes
+    start_runner(world, replace(file_of([old]), replicas=0)).converge()
+    old.call("SET", "k", "v")
+    spare = start_empty_node(world)
+    start_runner(world, spec := replace(file_of([old, spare]), replicas=0)).converge()
+    return spec, spare
 
 
 @in_cluster

@@ -91,7 +91,7 @@ def test_node_that_saves_nothing_gets_keys_only_with_the_flag() -> None:
     succeed("call", "set", "k", "v")
     succeed("del-node", port, "--keep-process")
     succeed("call", "--cluster", port, "config", "set", "appendonly", "no", "save", "")
-    assert "would join without saving" in fail("add-node", f"127.0.0.1:{port}")
+    assert "does not save its keys" in fail("add-node", f"127.0.0.1:{port}")
     succeed("add-node", f"127.0.0.1:{port}", "--allow-data-loss")
     assert "does not save its keys" in fail("rebalance", "--use-empty-primaries", "--yes")
     assert "does not save its keys" in fail("reshard", "--to", port, "--slots", 1, "--yes")
@@ -104,7 +104,7 @@ def test_scale_adds_no_node_that_saves_nothing_to_a_cluster_that_saves(remedy: s
     create("--nodes", 1, "--set", "save=''")
     succeed("call", "config", "set", "appendonly", "yes")  # A new node does not inherit this.
     succeed("call", "set", "k", "v")
-    assert "would join without saving" in fail("scale", "--shards", 2, "--yes")
+    assert "does not save its keys" in fail("scale", "--shards", 2, "--yes")
     assert "cluster_known_nodes:1" in succeed("call", "cluster", "info")
     if remedy == "setting":
         succeed("config", "set", "appendonly", "yes")
