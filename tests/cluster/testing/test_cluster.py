@@ -417,8 +417,8 @@ def test_node_can_use_a_fixed_port() -> None:
 
 
 def test_reset_empties_the_catalog() -> None:
-    # Every node pauses to load the search engine for its first index. On a busy machine, the pause can outlast the
-    # default node timeout, and `reset` rightly replaces nodes that look failed.
+    # Every node pauses to load the search engine for its first index. On a busy machine, that can take longer
+    # than the default node timeout. The cluster state is then `fail`, so `reset` replaces the nodes.
     with LocalCluster(settings={"cluster-node-timeout": 60_000}) as cluster:
         ids = [node.call("CLUSTER", "MYID") for node in cluster.nodes]
         cluster.nodes[0].call("FT.CREATE", "first", "SCHEMA", "title", "TEXT")
