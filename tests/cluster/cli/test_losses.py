@@ -279,7 +279,9 @@ def test_replica_that_was_down_during_a_step_shrinks_only_with_the_flag(flags: t
         succeed("failover", nodes[1].port, *flags)
         assert replica.set("{a}new", 1)
         wait_until(lambda: (replica.dbsize() > 395) is not bool(flags), "the eviction")
-        assert ("evicts only above" in run("check").output) is not bool(flags)
+        assert (f"{nodes[1].port} evicts only above" in run("check").output) is not bool(flags)
+        if flags:  # The former primary reports its own raised limit until it has synced with the new one.
+            wait_until(lambda: "evicts only above" not in run("check").output, "the replicas have shrunk")
 
 
 @pytest.mark.parametrize("setting", [("maxmemory", "6mb"), ("maxmemory-policy", "allkeys-lfu")])
