@@ -17,7 +17,7 @@ from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
 from .catalog import read_catalog
 from .connections import AdminConnection
 from .losses import Loss, Risk
-from .persistence import PERSISTENCE_SETTINGS, list_copy_losses, list_persistence_losses
+from .persistence import PERSISTENCE_SETTINGS, find_saving_source, list_copy_losses, list_persistence_losses
 from .settings import predict_settings
 from .topology import Member, Topology, parse_info
 from .waiting import wait_for
@@ -83,13 +83,14 @@ def list_placement_losses(
     """
     members, changes = topology.members, changes or {}
     on_joining = {**read_catalog(members.values()), **changes}  # The catalog overrides a new node's config file.
+    source = None if topology.is_sync else find_saving_source(members.values())  # Sync mode gives every node an AOF.
     for node in (each for each in nodes if not each.myself.is_witness):
         settings = changes if node.node_id in members else on_joining
         if node.is_primary and not node.myself.ranges and settings.get("maxmemory") is None:
             for primary in primaries:
                 yield from list_promotion_losses(node, primary)
-        if not topology.is_sync:  # In sync mode, every node is given an AOF.
-            yield from list_copy_losses(members.values(), node, settings)
+        if source:
+            yield from list_copy_losses(source, node, settings)
 
 
 def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from enum import IntEnum
 
 from ..errors import NodeRefused
 from .durability import unsafe_in_sync_mode
@@ -11,6 +12,14 @@ from .settings import predict_settings, read_settings
 from .topology import Member
 
 PERSISTENCE_SETTINGS = ("appendonly", "save")
+
+
+class _Saving(IntEnum):
+    """Whether a node saves its keys. Only CONFIG shows the save points, and it may be forbidden or renamed."""
+
+    NO = 0
+    UNKNOWN = 1
+    YES = 2
 
 
 def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
@@ -24,25 +33,37 @@ def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) 
         yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
 
 
+def find_saving_source(members: Iterable[Member]) -> Member | None:
+    """Return the node with keys that is most certain to save them, or None if no node has keys."""
+    return max((each for each in members if each.key_count), key=_predict_saving, default=None)
+
+
 def list_copy_losses(
-    sources: Iterable[Member], target: Member, settings: Mapping[str, str | None] | None = None
+    source: Member, target: Member, settings: Mapping[str, str | None] | None = None
 ) -> Iterator[Loss]:
-    """Yield a loss if a node may be given keys that one of the sources saves, and would not save them.
+    """Yield a loss if the source has keys, and the target is less certain to save them.
 
     Args:
         settings: The catalog entries that the target will have applied by then.
     """
-    try:
-        if is_persistent(predict_settings(target, _read_persistence(target), settings or {})):
-            return
-        source = next((each for each in sources if each.key_count and is_persistent(_read_persistence(each))), None)
-    except NodeRefused as error:
-        if error.code in ("NOPERM", "ERR"):  # CONFIG may be forbidden or renamed.
-            return
-        raise
-    if source:
-        problem = f"{target.address} does not save its keys, unlike {source.address}"
+    if not source.key_count or (saving := _predict_saving(target, settings)) >= _predict_saving(source):
+        return
+    if saving is _Saving.UNKNOWN:
+        problem = f"{target.address} rejects CONFIG GET, so it may not save its keys as {source.address} does"
+        yield Loss(Risk.DATA, problem, "Allow CONFIG GET on that node")
+    else:
+        problem = f"{target.address} does not save its keys, and would get those of {source.address}"
         yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save`, as with `config set`")
+
+
+def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:
+    try:
+        current = _read_persistence(node)
+    except NodeRefused as error:
+        if error.code not in ("NOPERM", "ERR"):
+            raise
+        return _Saving.YES if node.info.get("aof_enabled") == "1" else _Saving.UNKNOWN
+    return _Saving.YES if is_persistent(predict_settings(node, current, settings or {})) else _Saving.NO
 
 
 def _read_persistence(node: Member) -> dict[str, str]:

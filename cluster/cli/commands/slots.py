@@ -161,7 +161,7 @@ def _require_safe_targets(topology: Topology, moves: Sequence[Move], allowed: Co
     for move in moves:
         if problem := describe_replica_shortage(topology.members[move.target]):
             raise PlanError(f"{problem} Nothing was changed.")
-        require_allowed(list_copy_losses([topology.members[move.source]], topology.members[move.target]), allowed)
+        require_allowed(list_copy_losses(topology.members[move.source], topology.members[move.target]), allowed)
 
 
 def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -> None:

@@ -119,6 +119,19 @@ def test_node_that_saves_nothing_does_not_join_a_cluster_that_does(world: World,
     assert len(new.core.nodes) == 2
 
 
+@pytest.mark.parametrize("has_aof", [False, True])
+@simulated(topology="cluster", shards=1, replicas=0, persistence="always")
+def test_node_that_forbids_config_joins_only_with_an_aof(world: World, has_aof: bool) -> None:
+    [old] = world.data_nodes
+    start_runner(world, replace(file_of([old]), replicas=0)).converge()
+    old.call("SET", "k", "v")
+    new = start_empty_node(world)
+    new.call("CONFIG", "SET", "appendonly", "yes" if has_aof else "no", "save", "")
+    new.call("ACL", "SETUSER", "default", "-config")
+    losses = start_runner(world, file_of([old, new])).preview(0).losses
+    assert ["rejects CONFIG GET" in loss.description for loss in losses] == ([] if has_aof else [True])
+
+
 @pytest.mark.parametrize("remedy", ["flag", "setting"])
 @simulated(topology="cluster", shards=1, replicas=0)
 def test_node_that_is_too_small_does_not_become_a_replica(world: World, remedy: str) -> None:
