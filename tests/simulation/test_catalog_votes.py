@@ -230,6 +230,15 @@ def test_protected_keys_need_a_password_without_the_catalog(world: World, loss: 
     assert not can_restart(world, node, "--requirepass", "")
 
 
+@pytest.mark.parametrize("change", [("requirepass", "secret"), ("users", "user default on >secret ~* &* +@all")])
+@simulated(topology="cluster", shards=1, replicas=2, persistence="rdb")
+def test_node_ignores_the_catalog_users_only_with_a_password(world: World, change: tuple[str, str]) -> None:
+    node = protect_saved_key(world, *change)
+    wait_for(world, lambda: node.data.users.default.needs_password)
+    assert not can_restart(world, node, "--cluster-ignore-catalog-users", "yes")
+    assert can_restart(world, node, "--requirepass", "secret")
+
+
 @pytest.mark.parametrize("removed", ["password", "keys"])
 @simulated(topology="cluster", shards=1, replicas=2, persistence="rdb")
 def test_protection_ends_with_the_password_or_the_keys(world: World, removed: str) -> None:

@@ -9,12 +9,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from ...config.config import Config
+from ...config.config import Config, ConfigFileError
 from ...config.kinds import Flags
 from ...execution.acl.user import User
 from ...execution.acl.users import DEFAULT_USER, Users, node_credentials
 from ...protocol.errors import CommandError, as_text
-from .model import SETTING, USERS, Catalog, Entry, Key, Writes
+from .model import SETTING, USERS, Catalog, Entry, Holding, Key, Writes
 
 _PASSWORD: Final = "requirepass"
 """Unlike the other settings it changes a user, so it is applied with those."""
@@ -108,9 +108,18 @@ class SharedUsers:
 
     Attributes:
         errors: Why a user is disabled here, by its name.
+
+    Raises:
+        ConfigFileError: If ignoring the catalog's users would open the node to anyone.
     """
 
     def __init__(self, config: Config, users: Users, catalog: Catalog) -> None:
+        is_open = not users.default.needs_password
+        if config.cluster_ignore_catalog_users and is_open and Holding(catalog).has_credentials:
+            raise ConfigFileError(
+                "With cluster-ignore-catalog-users, anyone could use this node without a password. "
+                "Give the default user a temporary password, for example with --requirepass."
+            )
         self.errors: dict[str, str] = {}
         self._config = config
         self._users = users
