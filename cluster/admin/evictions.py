@@ -6,7 +6,7 @@ A plan rests on what the nodes use now. What changes afterwards is up to each no
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
 from pyredis_cluster.node.execution.memory.eviction_pool import rank_policy
@@ -69,34 +69,35 @@ def _list_memory_losses(member: Member, settings: Mapping[str, str | None], *, u
 
 def list_placement_losses(
     topology: Topology,
-    nodes: Iterable[Member],
+    node: Member,
     *,
-    primaries: Collection[Member] = (),
+    primary: Member | None = None,
     changes: Mapping[str, str | None] | None = None,
 ) -> Iterator[Loss]:
-    """Yield a loss for each node that may be given keys, and would not save them or is too small for them.
+    """Yield a loss if a node that is to get keys would not save them, or is too small to be their replica.
 
     Args:
-        nodes: Members, and nodes that are about to join.
-        primaries: The shards that a node without a shard may have to replicate.
+        node: A member, or a node that is about to join.
+        primary: The node that it is to replicate, if any.
         changes: The catalog entries that change first.
     """
-    members, changes = topology.members, changes or {}
-    on_joining = {**read_catalog(members.values()), **changes}  # The catalog overrides a new node's config file.
-    source = None if topology.is_sync else find_saving_source(members.values())  # Sync mode gives every node an AOF.
-    for node in (each for each in nodes if not each.myself.is_witness):
-        settings = changes if node.node_id in members else on_joining
-        if node.is_primary and not node.myself.ranges and settings.get("maxmemory") is None:
-            for primary in primaries:
-                yield from list_promotion_losses(node, primary)
-        if source:
-            yield from list_copy_losses(source, node, settings)
+    if node.myself.is_witness:
+        return
+    members, settings = topology.members, changes or {}
+    if node.node_id not in members:  # The catalog overrides a new node's config file.
+        settings = {**read_catalog(members.values()), **settings}
+    if primary and settings.get("maxmemory") is None:
+        # A new shard will get its keys from the others, so their sizes stand in for its own.
+        for each in [primary] if primary.myself.ranges else topology.primaries:
+            yield from list_promotion_losses(node, each)
+    if not topology.is_sync and (source := find_saving_source(members.values())):  # Sync mode gives every node an AOF.
+        yield from list_copy_losses(source, node, settings)
 
 
 def list_promotion_losses(node: Member, primary: Member) -> Iterator[Loss]:
     """Yield a loss if a shard's keys would not fit once a node leads it. As a replica, the node ignores its limit."""
     limit_bytes, primary_limit_bytes = (int(each.info["maxmemory"]) or sys.maxsize for each in (node, primary))
-    used_bytes = int((primary if node.is_primary else node).info["used_memory"])
+    used_bytes = int((node if node.myself.primary_id == primary.node_id else primary).info["used_memory"])
     if limit_bytes < min(primary_limit_bytes, used_bytes):
         problem = f"{node.address} has a maxmemory of {limit_bytes:,} bytes, but its shard needs {used_bytes:,}"
         yield Loss(Risk.EVICTION, problem, "Raise that limit")

@@ -9,7 +9,7 @@ from ..errors import NodeRefused
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .settings import predict_settings, read_settings
-from .topology import Member
+from .topology import Member, Topology
 
 PERSISTENCE_SETTINGS = ("appendonly", "save")
 
@@ -54,6 +54,13 @@ def list_copy_losses(
     else:
         problem = f"{target.address} does not save its keys, and would get those of {source.address}"
         yield Loss(Risk.DATA, problem, "Give all nodes `appendonly` or `save`, as with `config set`")
+
+
+def list_move_losses(topology: Topology, source: Member, target: Member) -> Iterator[Loss]:
+    """Yield a loss if slots would move to a primary, or to a whole shard, that is less certain to save them."""
+    yield from list_copy_losses(source, target)
+    if best_source := find_saving_source(topology.shard_of(source.node_id)):
+        yield from list_copy_losses(best_source, max(topology.shard_of(target.node_id), key=_predict_saving))
 
 
 def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:

@@ -147,7 +147,7 @@ def _switch_mode(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
 
 def _lay_out(spec: ClusterSpec, state: ClusterState) -> Layout:
     """Choose the shards to keep or start, and their nodes. A shard that is being drained keeps its own."""
-    usable = [node for node in state.nodes if node.is_listed and node.is_up and not node.is_witness]
+    usable = [node for node in state.nodes if node.is_usable]
     members = {
         node: [each for each in state.shard_of(node) if each in usable] for node in state.nodes if not node.primary_id
     }
@@ -195,11 +195,7 @@ def _can_spare(state: ClusterState, node: Node, replicas: int) -> bool:
 def _protect_departing(spec: ClusterSpec, state: ClusterState, layout: Layout) -> Iterator[Step]:
     """Give the remaining spares to shards that lack a replica while they are drained, which may take long."""
     unplaced = (node for node in state.nodes if not any(node in nodes for nodes in layout.values()))
-    spares = [
-        each
-        for each in unplaced
-        if each.is_listed and each.is_ready and not (each.is_witness or _holds_copy(state, each))
-    ]
+    spares = [each for each in unplaced if each.is_usable and each.is_ready and not _holds_copy(state, each)]
     for primary in (node for node in state.owners if node not in layout):
         if spares and len(copies := [each for each in state.shard_of(primary) if each.is_up]) <= spec.replicas:
             yield Replicate(((min(spares, key=lambda node: count_neighbors(node, copies)), primary),))

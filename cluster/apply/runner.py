@@ -22,7 +22,7 @@ from .observe import Observation
 from .planner import choose_step, plan_steps, require_authority
 from .spec import ClusterSpec, Contact
 from .state import ClusterState
-from .steps import Join, MoveSlots, Step
+from .steps import Join, MoveSlots, Replicate, Step
 from .store import StoreSpec, plan_store
 
 FULL_SYNC_TIMEOUT_S = 3600.0
@@ -67,7 +67,7 @@ class Plan:
     """The steps to expect. `obstacle` is what will remain wrong after them, or ""."""
 
     steps: list[Step] = field(default_factory=list)
-    losses: Collection[Loss] = ()
+    losses: list[Loss] = field(default_factory=list)
     warnings: Collection[str] = ()
     obstacle: str = ""
 
@@ -78,8 +78,11 @@ class _Worker(ABC):
     What it remembers only makes it more patient or more careful. A new one can continue at any point.
     """
 
-    def __init__(self, spec: ClusterSpec, access: Access, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, spec: ClusterSpec, access: Access, report: Callable[[str], None], *, allowed: Collection[Risk] = ()
+    ) -> None:
         self._spec = spec
+        self._allowed = allowed
         self._access = access
         self._report = report
         self._backoff, self._failure = Backoff(), ""
@@ -118,7 +121,9 @@ class _Worker(ABC):
         return self._advance(cluster, replace(state, nodes=members, silent=(delay, *state.silent)))
 
     def _try_step(self, cluster: Observation, step: Step) -> str:
-        """Run a step and return "", or return why it is not due yet."""
+        """Run a step and return "", or return why it is not due yet. Raise LossRefused if it lacks a flag."""
+        # The plan's check is not enough. 1. A file adds X, which is down. 2. X starts, and saves nothing.
+        require_allowed(step.list_losses(cluster, {}), self._allowed)
         lines = (step.first_part() if isinstance(step, MoveSlots) else step).describe()
         if not self._backoff.try_start(step, time.monotonic()):
             return self._failure or f"pausing before the next attempt to {lines[-1]}"
@@ -146,9 +151,8 @@ class Runner(_Worker):
         may_create: bool = False,
         allowed: Collection[Risk] = (),
     ) -> None:
-        super().__init__(spec, access, report)
+        super().__init__(spec, access, report, allowed=allowed)
         self._may_create = may_create
-        self._allowed = allowed
         self._explained = ""
         self._member_ids: set[str] = set()
         self._is_stored = False
@@ -212,10 +216,12 @@ class Runner(_Worker):
             voters = [node.location for node in state.nodes if node.is_listed and node.is_up]
             plan.warnings = [*map(str, examine_voter_placement(voters))]
         if store := self._plan_store(cluster):
-            plan.steps, plan.losses, state = [store], store.losses, store.predict(state)
+            plan.steps, plan.losses, state = [store], [*store.losses], store.predict(state)
+        changes = store.changes if store else {}
         for step in plan_steps(self._spec, state):
-            if isinstance(step, MoveSlots) and not (store and "maxmemory" in store.changes):
+            if isinstance(step, MoveSlots) and "maxmemory" not in changes:
                 step.require_capacity(cluster.topology)
+            plan.losses = [*dict.fromkeys([*plan.losses, *step.list_losses(cluster, changes)])]
             plan.steps.append(step)
 
     def _explain_wait(self, error: OperatorError, since_s: float) -> None:
@@ -253,7 +259,6 @@ class Runner(_Worker):
         """Change the catalog, or return False if it has the spec already."""
         if (step := self._plan_store(cluster)) is None:
             return False
-        require_allowed(step.losses, self._allowed)
         if delay := self._try_step(cluster, step):
             raise ClusterUnready(delay)
         self._reviewed_entries, self._is_stored = None, not step.is_partial
@@ -310,7 +315,17 @@ class Watcher(_Worker):
                 return True  # Other nodes may be listed now, so the cluster has to be read again.
             if not self._settling.is_over(state, time.monotonic()) and choose_step(self._spec, state):
                 raise ClusterUnready("the nodes or the desired state have just changed")
-            return self._advance(cluster, state)
+            return self._advance(cluster, self._exclude_unfit(cluster, state))
+
+    def _exclude_unfit(self, cluster: Observation, state: ClusterState) -> ClusterState:
+        """Return the state without the replicas that would need a flag, so that they hold up no other repair."""
+        step = choose_step(self._spec, state)
+        for node, primary in step.pairs if isinstance(step, Replicate) else ():
+            for loss in Replicate(((node, primary),)).list_losses(cluster, {}):
+                problem = f"{loss} Only `apply` without --watch takes that flag."
+                state = replace(state.changed([node], may_get_keys=False), silent=(problem, *state.silent))
+                return self._exclude_unfit(cluster, state)
+        return state
 
 
 class _Settling:

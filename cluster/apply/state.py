@@ -21,6 +21,7 @@ class Node:
         is_admitted: Whether it votes, and has the cluster's users and settings. Until then it gets no data.
         problem: Why it neither leads its shard nor is in sync, or "".
         may_lead: False with `replica-priority 0`.
+        may_get_keys: False for a node that a watcher has found too small, or not to save its keys.
     """
 
     id: str
@@ -36,9 +37,15 @@ class Node:
     is_admitted: bool = True
     problem: str = ""
     may_lead: bool = True
+    may_get_keys: bool = True
 
     def __str__(self) -> str:
         return str(self.address or self.id)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether a shard may be placed on it."""
+        return self.is_listed and self.is_up and self.may_get_keys and not self.is_witness
 
     @property
     def is_ready(self) -> bool:

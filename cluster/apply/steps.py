@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from .._util.terminal import counted
@@ -11,7 +11,8 @@ from ..admin import membership
 from ..admin.catalog import change_catalog, set_entries
 from ..admin.connections import in_parallel
 from ..admin.durability import Durability
-from ..admin.losses import LossRefused
+from ..admin.evictions import list_placement_losses
+from ..admin.losses import Loss, LossRefused
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
@@ -38,6 +39,10 @@ class Step(ABC):
     @abstractmethod
     def run(self, cluster: Observation) -> None:
         """Make the change. Raise PlanError if that is impossible, or another OperatorError if a retry may succeed."""
+
+    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> Iterable[Loss]:
+        """Return what the step would lose, once the catalog has the pending `changes`."""
+        return ()
 
 
 def _create_catalog(cluster: Observation) -> None:
@@ -136,6 +141,12 @@ class Replicate(Step):
             state = state.changed([node, *followers], primary_id=primary.id)
         return state
 
+    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> Iterator[Loss]:
+        for node, primary in self.pairs:
+            yield from list_placement_losses(
+                cluster.topology, cluster.nodes[node.id], primary=cluster.nodes.get(primary.id), changes=changes
+            )
+
     def run(self, cluster: Observation) -> None:
         primary_ids = {cluster.nodes[node.id].connection: primary.id for node, primary in self.pairs}
         in_parallel(lambda each: each.call("CLUSTER", "REPLICATE", primary_ids[each]), [*primary_ids])
@@ -201,6 +212,10 @@ class MoveSlots(Step):
             for node in [each for each in state.nodes if each.id in (move.source, move.target)]:
                 state = state.changed([node], slots=tuple(sorted({*node.slots} ^ {*move.slots})))
         return state
+
+    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> Iterator[Loss]:
+        for target_id in dict.fromkeys(move.target for move in self.moves):
+            yield from list_placement_losses(cluster.topology, cluster.nodes[target_id], changes=changes)
 
     def require_capacity(self, topology: Topology) -> None:
         """Raise PlanError if the keys would not fit on the targets that are members already."""

@@ -21,7 +21,7 @@ from ..admin.catalog import (
     set_entries,
 )
 from ..admin.durability import SYNC_SETTINGS
-from ..admin.evictions import list_placement_losses, list_setting_losses
+from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
@@ -57,6 +57,9 @@ class StoreSpec(Step):
         catalog = {**state.catalog, **self.changes}
         return replace(state, catalog={name: value for name, value in catalog.items() if value is not None})
 
+    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> tuple[Loss, ...]:
+        return self.losses
+
     def run(self, cluster: Observation) -> None:
         members, version = cluster.topology.members.values(), cluster.state.catalog_version
         if not version:
@@ -87,15 +90,8 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
         return None
     _require_enough_replicas(spec, cluster, writes)
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
-    layout_lines = [*_describe_layout(previous, spec)]
-    lines = [*layout_lines, *_describe_entries(current, changes)]
-    # Watchers take no flags, so this check covers every step that the new layout may lead to: any listed node may be
-    # given keys, and a node without a shard may become the replica of any shard.
-    listed = [node for node in state.nodes if node.is_listed and node.is_up]
-    placed = [cluster.nodes[node.id] for node in listed if layout_lines or not node.is_member]
-    primaries = cluster.topology.primaries if spec.replicas else ()
+    lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
     losses = (
-        *list_placement_losses(cluster.topology, placed, primaries=primaries, changes=changes),
         *list_setting_losses(cluster.topology, writes),
         *_list_member_losses(spec, state),
         *list_revocation_losses(members, request),

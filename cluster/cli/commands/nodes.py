@@ -137,8 +137,7 @@ def _prepare(
             raise OperatorError(problem)
         if options.replica and primary is None:
             primary = choose_primary(topology, member.location)
-        losses = list_placement_losses(topology, [member], primaries=[primary] if primary else [])
-        require_allowed(losses, options.allowed)
+        require_allowed(list_placement_losses(topology, member, primary=primary), options.allowed)
         if names := ", ".join(prepare_node(topology, member)):
             operator.console.print(
                 f"{address} lacked the cluster's {names}. The catalog now has them, and overrides the nodes' files."

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import ExitStack
 
 import click
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.connections import Access, AdminConnection
-from ...admin.evictions import list_placement_losses
 from ...admin.losses import Risk, require_allowed
 from ...admin.plan import Address
-from ...admin.topology import Topology, read_member, read_topology
+from ...admin.topology import read_topology
+from ...admin.waiting import READY_TIMEOUT_S
 from ...apply.create import AGREEMENT_TIMEOUT_S
 from ...apply.runner import Runner
 from ...apply.spec import ClusterSpec
@@ -106,17 +104,6 @@ def _to_spec(target: Target, plan: ScalePlan, max_rate: int | None = None) -> Cl
     return ClusterSpec(plan.shards, plan.replicas, nodes, keeps_spares=False, max_bytes_per_s=max_rate or 0)
 
 
-def _require_no_losses(
-    topology: Topology, addresses: Collection[Address], access: Access, allowed: Collection[Risk]
-) -> None:
-    """Raise LossRefused if a node at one of the addresses would not save the keys that it may get."""
-    with ExitStack() as stack:
-        nodes = [each for each in topology.members.values() if each.address in addresses]
-        new = {*addresses} - {each.address for each in nodes}
-        nodes += [read_member(stack.enter_context(AdminConnection(address, access))) for address in new]
-        require_allowed(list_placement_losses(topology, nodes), allowed)
-
-
 def _carry_out(
     operator: Operator, target: Target, plan: ScalePlan, *, max_rate: int | None, allowed: Collection[Risk]
 ) -> None:
@@ -126,9 +113,10 @@ def _carry_out(
             local.start(stopped, target.access)
         for port in sorted({*plan.joining} - {node.port for node in local.nodes}):
             target.start_new_node(topology, port)
-        _require_no_losses(topology, spec.nodes, target.access, allowed)
     # The directory is not locked meanwhile, so that a dead node can be started.
-    Runner(spec, target.access, operator.console.print).converge()
+    runner = Runner(spec, target.access, operator.console.print, allowed=allowed)
+    require_allowed(runner.preview(READY_TIMEOUT_S).losses, allowed)
+    runner.converge()
     with local.lock(), interrupts.deferred():
         for node in [node for node in local.nodes if node.port in plan.leaving]:
             kept = local.remove_node(node)

@@ -15,7 +15,7 @@ from ..._util.invocation import format_command
 from ...admin.balance import SlotUsage, plan_balance
 from ...admin.durability import allowing_data_loss, describe_replica_shortage, unsafe_in_sync_mode
 from ...admin.losses import Loss, Risk, require_allowed
-from ...admin.persistence import list_copy_losses
+from ...admin.persistence import list_move_losses
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
@@ -159,9 +159,10 @@ def _plan_moves(topology: Topology, requested: ReshardRequest) -> list[Move]:
 
 def _require_safe_targets(topology: Topology, moves: Sequence[Move], allowed: Collection[Risk]) -> None:
     for move in moves:
-        if problem := describe_replica_shortage(topology.members[move.target]):
+        source, target = topology.members[move.source], topology.members[move.target]
+        if problem := describe_replica_shortage(target):
             raise PlanError(f"{problem} Nothing was changed.")
-        require_allowed(list_copy_losses(topology.members[move.source], topology.members[move.target]), allowed)
+        require_allowed(list_move_losses(topology, source, target), allowed)
 
 
 def _show_goals(operator: Operator, topology: Topology, goals: Iterable[Goal]) -> None:

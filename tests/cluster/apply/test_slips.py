@@ -142,7 +142,7 @@ def test_node_that_is_too_small_does_not_become_a_replica(world: World, remedy: 
     new.call("CONFIG", "SET", "maxmemory", 2)
     with pytest.raises(LossRefused, match="has a maxmemory of 2 bytes, but its shard needs"):
         start_runner(world, file_of([old, new])).converge()
-    assert len(new.core.nodes) == 1
+    assert new.call("ROLE")[0] == b"master"
     if remedy == "flag":
         with pytest.raises(ClusterUnready, match="too low a maxmemory"):  # It joins, but does not count as healthy.
             start_runner(world, file_of([old, new]), allowed={Risk.EVICTION}).converge()
@@ -169,6 +169,51 @@ def test_spare_that_is_too_small_does_not_become_a_replica(world: World) -> None
     with pytest.raises(LossRefused, match="has a maxmemory of 2 bytes"):
         start_runner(world, replace(spec, replicas=1)).converge()
     assert spare.call("ROLE")[0] == b"master"
+
+
+UNFIT = {"does not save its keys": ("appendonly", "no", "save", ""), "has a maxmemory of 2": ("maxmemory", "2")}
+
+
+@pytest.mark.parametrize(
+    ("layout", "reason"),
+    [({"shards": 2, "replicas": 0}, "does not save its keys"), *(({"replicas": 1}, reason) for reason in UNFIT)],
+)
+@simulated(topology="cluster", shards=1, replicas=0, persistence="always")
+def test_node_that_starts_after_the_plan_gets_no_keys_if_it_is_unfit(
+    world: World, layout: dict[str, int], reason: str
+) -> None:
+    [old] = world.data_nodes
+    start_runner(world, replace(file_of([old]), replicas=0)).converge()
+    old.call("SET", "k", "v")
+    late = world.create_data_node()
+    runner = start_runner(world, replace(file_of([old, late]), **layout))
+    assert not runner.preview(0).losses
+    with pytest.raises(ClusterUnready):
+        runner.converge(timeout_s=1)
+    late.start()
+    wait_for(world, lambda: late.is_ready)
+    late.call("CONFIG", "SET", *UNFIT[reason])
+    with pytest.raises(LossRefused, match=reason):
+        runner.converge()
+    with watching(world, [old]) as statuses:
+        wait_for(world, lambda: reason in statuses[0])
+    assert (late.call("ROLE")[0], late.call("DBSIZE"), old.call("GET", "k")) == (b"master", 0, b"v")
+
+
+@pytest.mark.parametrize("reason", UNFIT)
+@pytest.mark.parametrize("unfit_index", [0, 1])
+@simulated(topology="cluster", shards=1, replicas=1, persistence="always")
+def test_watcher_repairs_with_the_spare_that_is_fit(world: World, unfit_index: int, reason: str) -> None:
+    primary, replica = world.data_nodes
+    start_runner(world, file_of(world.nodes)).converge()
+    spares = [start_empty_node(world), start_empty_node(world)]
+    start_runner(world, file_of([*world.nodes, *spares])).converge()
+    primary.call("SET", "k", "v")
+    (unfit := spares.pop(unfit_index)).call("CONFIG", "SET", *UNFIT[reason])
+    world.retire(replica)
+    with watching(world, [primary]):
+        wait_for(world, lambda: spares[0].call("DBSIZE"))
+    assert unfit.call("ROLE")[0] == b"master"
 
 
 def add_spare(world: World) -> tuple[ClusterSpec, Node]:

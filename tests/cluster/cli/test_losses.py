@@ -99,6 +99,22 @@ def test_node_that_saves_nothing_gets_keys_only_with_the_flag() -> None:
     assert "does not save its keys" in succeed("check")
 
 
+def test_keys_that_only_a_replica_saves_move_only_to_a_shard_that_saves_them() -> None:
+    create("--nodes", 4, "--replicas", 1, "--set", "save=''")
+    succeed("call", "set", "b", "in the first shard")
+    with read_topology(
+        [Address("127.0.0.1", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port)], Access()
+    ) as found:
+        source, target = sorted(found.primaries, key=lambda each: each.myself.ranges)
+        [source_replica], [target_replica] = (found.replicas_of(each.node_id) for each in (source, target))
+        wait_until(lambda: source_replica.connection.call("DBSIZE"), "the replica has the key")
+        reshard_words = "reshard", "--to", target.address.port, "--slots", 1, "--yes"
+        source_replica.connection.call("CONFIG", "SET", "save", "3600 1")
+        assert "does not save its keys" in fail(*reshard_words)
+        target_replica.connection.call("CONFIG", "SET", "save", "3600 1")
+        succeed(*reshard_words)
+
+
 @pytest.mark.parametrize("remedy", ["flag", "setting"])
 def test_scale_adds_no_node_that_saves_nothing_to_a_cluster_that_saves(remedy: str) -> None:
     create("--nodes", 1, "--set", "save=''")
@@ -115,6 +131,7 @@ def test_scale_moves_no_saved_keys_to_a_primary_that_saves_nothing() -> None:
     create("--nodes", 2, "--replicas", 0)
     succeed("call", "set", "a", "in the second shard")
     succeed("call", "--cluster", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, "config", "set", "save", "")
+    assert "does not save its keys" in succeed("scale", "--shards", 1, "--dry-run")
     assert "does not save its keys" in fail("scale", "--shards", 1, "--yes")
     succeed("scale", "--shards", 1, "--allow-data-loss")
 
