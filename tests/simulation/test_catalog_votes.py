@@ -230,11 +230,14 @@ def test_protected_keys_need_a_password_without_the_catalog(world: World, loss: 
     assert not can_restart(world, node, "--requirepass", "")
 
 
-@pytest.mark.parametrize("change", [("requirepass", "secret"), ("users", "user default on >secret ~* &* +@all")])
+@pytest.mark.parametrize("knows_password", [False, True])
 @simulated(topology="cluster", shards=1, replicas=2, persistence="rdb")
-def test_node_ignores_the_catalog_users_only_with_a_password(world: World, change: tuple[str, str]) -> None:
-    node = protect_saved_key(world, *change)
-    wait_for(world, lambda: node.data.users.default.needs_password)
+def test_node_ignores_the_catalog_users_only_with_a_password(world: World, knows_password: bool) -> None:
+    node = world.data_nodes[1]
+    if knows_password:
+        protect_saved_key(world, "requirepass", "secret")
+        wait_for(world, lambda: node.data.users.default.needs_password)
+    world.access = replace(world.access, password="secret")
     assert not can_restart(world, node, "--cluster-ignore-catalog-users", "yes")
     assert can_restart(world, node, "--requirepass", "secret")
 

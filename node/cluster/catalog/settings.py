@@ -14,7 +14,7 @@ from ...config.kinds import Flags
 from ...execution.acl.user import User
 from ...execution.acl.users import DEFAULT_USER, Users, node_credentials
 from ...protocol.errors import CommandError, as_text
-from .model import SETTING, USERS, Catalog, Entry, Holding, Key, Writes
+from .model import SETTING, USERS, Catalog, Entry, Key, Writes
 
 _PASSWORD: Final = "requirepass"
 """Unlike the other settings it changes a user, so it is applied with those."""
@@ -114,8 +114,8 @@ class SharedUsers:
     """
 
     def __init__(self, config: Config, users: Users, catalog: Catalog) -> None:
-        is_open = not users.default.needs_password
-        if config.cluster_ignore_catalog_users and is_open and Holding(catalog).has_credentials:
+        # This applies even if the catalog has no password, because the node may yet learn of one.
+        if config.cluster_ignore_catalog_users and not users.default.needs_password:
             raise ConfigFileError(
                 "With cluster-ignore-catalog-users, anyone could use this node without a password. "
                 "Give the default user a temporary password, for example with --requirepass."
