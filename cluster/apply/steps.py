@@ -13,6 +13,7 @@ from ..admin.connections import in_parallel
 from ..admin.durability import Durability
 from ..admin.evictions import list_placement_losses
 from ..admin.losses import Loss, LossRefused
+from ..admin.persistence import PERSISTENCE_SETTINGS, list_departure_losses
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
@@ -146,6 +147,8 @@ class Replicate(Step):
             yield from list_placement_losses(
                 cluster.topology, cluster.nodes[node.id], primary=cluster.nodes.get(primary.id), changes=changes
             )
+            if not changes.keys() & PERSISTENCE_SETTINGS:  # Otherwise all nodes will have the same.
+                yield from list_departure_losses(cluster.topology, cluster.nodes[node.id])
 
     def run(self, cluster: Observation) -> None:
         primary_ids = {cluster.nodes[node.id].connection: primary.id for node, primary in self.pairs}

@@ -23,6 +23,7 @@ from .test_runner import count_steps, file_of
 pytestmark = pytest.mark.exhaustive
 
 in_cluster = simulated(topology="cluster", shards=1, replicas=2)
+in_saving_cluster = simulated(topology="cluster", shards=1, replicas=1, persistence="always")
 
 
 @pytest.mark.parametrize("is_formed", [False, True])
@@ -202,7 +203,7 @@ def test_node_that_starts_after_the_plan_gets_no_keys_if_it_is_unfit(
 
 @pytest.mark.parametrize("reason", UNFIT)
 @pytest.mark.parametrize("unfit_index", [0, 1])
-@simulated(topology="cluster", shards=1, replicas=1, persistence="always")
+@in_saving_cluster
 def test_watcher_repairs_with_the_spare_that_is_fit(world: World, unfit_index: int, reason: str) -> None:
     primary, replica = world.data_nodes
     start_runner(world, file_of(world.nodes)).converge()
@@ -214,6 +215,20 @@ def test_watcher_repairs_with_the_spare_that_is_fit(world: World, unfit_index: i
     with watching(world, [primary]):
         wait_for(world, lambda: spares[0].call("DBSIZE"))
     assert unfit.call("ROLE")[0] == b"master"
+
+
+@pytest.mark.parametrize("saver_index", [0, 1], ids=["primary", "replica"])
+@in_saving_cluster
+def test_only_node_that_saves_is_not_removed(world: World, saver_index: int) -> None:
+    start_runner(world, file_of(world.nodes)).converge()
+    world.data_nodes[0].call("SET", "k", "v")
+    others = [node for node in world.nodes if node is not world.data_nodes[saver_index]]
+    volatile = world.data_nodes[1 - saver_index]
+    volatile.call("SAVE")  # A file from the past does not keep later writes.
+    volatile.call("CONFIG", "SET", "appendonly", "no", "save", "")
+    with pytest.raises(LossRefused, match="no running node would save the keys"):
+        start_runner(world, replace(file_of(others), replicas=0)).converge()
+    assert world.data_nodes[saver_index].call("DBSIZE") == 1
 
 
 def add_spare(world: World) -> tuple[ClusterSpec, Node]:

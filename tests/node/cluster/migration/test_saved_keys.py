@@ -256,7 +256,7 @@ def test_del_node_leaves_a_copy_on_disk(processes: Processes) -> None:
     primary, other = start_pair(processes, "manual", "manual")
     replica = add_replica(processes, primary, "rdb")
     wait_until(lambda: replica.call("CLUSTER", "MYID") in other.call("CLUSTER", "NODES"), "all know the replica")
-    assert "only copy on disk" in run_tool(primary, "del-node", replica.port)
+    assert "no running node would save" in run_tool(primary, "del-node", replica.port)
     dump = primary.directory / "dump.rdb"
     dump.mkdir()
     primary.call("CONFIG", "SET", "save", "3600 1")
