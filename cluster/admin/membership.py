@@ -19,7 +19,6 @@ from .connections import AdminConnection, in_parallel
 from .durability import SYNC_SETTINGS, allowing_data_loss, unsafe_in_sync_mode
 from .evictions import hold_eviction
 from .losses import Loss, Risk, require_allowed
-from .persistence import list_departure_losses
 from .placement import Location, place_replica
 from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
@@ -258,8 +257,7 @@ def _require_removable(topology: Topology, node_id: str, allowed: Collection[Ris
         raise OperatorError(f"{name} is the target of an unfinished slot migration. {remedy}")
     if member is not None and member.is_primary and member.key_count:
         raise OperatorError(f"{member.address} owns no slots but still holds keys. {remedy}")
-    losses = [*_list_shard_losses(topology, view), *_list_majority_losses(topology, view)]
-    require_allowed([*losses, *(list_departure_losses(topology, member) if member else ())], allowed)
+    require_allowed([*_list_shard_losses(topology, view), *_list_majority_losses(topology, view)], allowed)
     return view
 
 

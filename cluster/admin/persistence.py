@@ -63,11 +63,20 @@ def list_move_losses(topology: Topology, source: Member, target: Member) -> Iter
         yield from list_copy_losses(best_source, max(topology.shard_of(target.node_id), key=_predict_saving))
 
 
-def list_departure_losses(topology: Topology, replica: Member) -> Iterator[Loss]:
-    """Yield a loss if a replica saves the keys of its shard, and the shard's other running nodes do not."""
-    others = [each for each in topology.shard_of(replica.myself.primary_id or "") if each.node_id != replica.node_id]
-    if replica.key_count and others and max(map(_predict_saving, others)) < _predict_saving(replica):
-        problem = f"without {replica.address}, no running node would save the keys of its shard"
+def list_departure_losses(
+    node: Member, shard: Iterable[Member], settings: Mapping[str, str | None] | None = None
+) -> Iterator[Loss]:
+    """Yield a loss if a node saves the keys of the shard that it is to leave, and no other node there does.
+
+    Args:
+        shard: The running nodes of that shard.
+        settings: The catalog entries that the nodes will have applied by then.
+    """
+    others = [each for each in shard if each.node_id != node.node_id]
+    if not (node.key_count and others):
+        return
+    if max(_predict_saving(each, settings) for each in others) < _predict_saving(node, settings):
+        problem = f"without {node.address}, no running node would save the keys of its shard"
         yield Loss(Risk.DATA, problem, f"Give {others[0].address} `appendonly` or `save` first")
 
 

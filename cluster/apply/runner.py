@@ -123,7 +123,7 @@ class _Worker(ABC):
     def _try_step(self, cluster: Observation, step: Step) -> str:
         """Run a step and return "", or return why it is not due yet. Raise LossRefused if it lacks a flag."""
         # The plan's check is not enough. 1. A file adds X, which is down. 2. X starts, and saves nothing.
-        require_allowed(step.list_losses(cluster, {}), self._allowed)
+        require_allowed(step.list_losses(cluster, cluster.state, {}), self._allowed)
         lines = (step.first_part() if isinstance(step, MoveSlots) else step).describe()
         if not self._backoff.try_start(step, time.monotonic()):
             return self._failure or f"pausing before the next attempt to {lines[-1]}"
@@ -221,8 +221,9 @@ class Runner(_Worker):
         for step in plan_steps(self._spec, state):
             if isinstance(step, MoveSlots) and "maxmemory" not in changes:
                 step.require_capacity(cluster.topology)
-            plan.losses = [*dict.fromkeys([*plan.losses, *step.list_losses(cluster, changes)])]
+            plan.losses = [*dict.fromkeys([*plan.losses, *step.list_losses(cluster, state, changes)])]
             plan.steps.append(step)
+            state = step.predict(state)
 
     def _explain_wait(self, error: OperatorError, since_s: float) -> None:
         if time.monotonic() - since_s > QUIET_S and str(error) != self._explained:
@@ -321,7 +322,7 @@ class Watcher(_Worker):
         """Return the state without the replicas that would need a flag, so that they hold up no other repair."""
         step = choose_step(self._spec, state)
         for node, primary in step.pairs if isinstance(step, Replicate) else ():
-            for loss in Replicate(((node, primary),)).list_losses(cluster, {}):
+            for loss in Replicate(((node, primary),)).list_losses(cluster, state, {}):
                 problem = f"{loss} Only `apply` without --watch takes that flag."
                 state = replace(state.changed([node], may_get_keys=False), silent=(problem, *state.silent))
                 return self._exclude_unfit(cluster, state)

@@ -13,7 +13,7 @@ from ..admin.connections import in_parallel
 from ..admin.durability import Durability
 from ..admin.evictions import list_placement_losses
 from ..admin.losses import Loss, LossRefused
-from ..admin.persistence import PERSISTENCE_SETTINGS, list_departure_losses
+from ..admin.persistence import list_departure_losses
 from ..admin.plan import Move
 from ..admin.topology import Topology
 from ..diagnostics.slot_memory import require_capacity, slots_bytes
@@ -26,6 +26,9 @@ from .state import ClusterState, Node
 STEP_TIMEOUT_S = 7.0
 """How long a step waits for its effect. Meanwhile nothing else is repaired."""
 SLOTS_PER_STEP = 1024
+
+Changes = Mapping[str, str | None]
+"""New values of catalog entries. None unsets an entry."""
 
 
 class Step(ABC):
@@ -41,8 +44,8 @@ class Step(ABC):
     def run(self, cluster: Observation) -> None:
         """Make the change. Raise PlanError if that is impossible, or another OperatorError if a retry may succeed."""
 
-    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> Iterable[Loss]:
-        """Return what the step would lose, once the catalog has the pending `changes`."""
+    def list_losses(self, cluster: Observation, state: ClusterState, changes: Changes) -> Iterable[Loss]:
+        """Return what the step would lose in an observed or predicted state, once the catalog has `changes`."""
         return ()
 
 
@@ -142,13 +145,12 @@ class Replicate(Step):
             state = state.changed([node, *followers], primary_id=primary.id)
         return state
 
-    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> Iterator[Loss]:
+    def list_losses(self, cluster: Observation, state: ClusterState, changes: Changes) -> Iterator[Loss]:
         for node, primary in self.pairs:
             yield from list_placement_losses(
                 cluster.topology, cluster.nodes[node.id], primary=cluster.nodes.get(primary.id), changes=changes
             )
-            if not changes.keys() & PERSISTENCE_SETTINGS:  # Otherwise all nodes will have the same.
-                yield from list_departure_losses(cluster.topology, cluster.nodes[node.id])
+            yield from Remove(node).list_losses(cluster, state, changes)  # It also leaves its current shard.
 
     def run(self, cluster: Observation) -> None:
         primary_ids = {cluster.nodes[node.id].connection: primary.id for node, primary in self.pairs}
@@ -187,6 +189,11 @@ class Remove(Step):
             return state.changed([self.node], is_member=False, primary_id=None)
         return replace(state, nodes=tuple(each for each in state.nodes if each.id != self.node.id))
 
+    def list_losses(self, cluster: Observation, state: ClusterState, changes: Changes) -> Iterator[Loss]:
+        if self.node.is_up:
+            shard = (cluster.nodes[each.id] for each in state.shard_of(self.node) if each.is_up)
+            yield from list_departure_losses(cluster.nodes[self.node.id], shard, changes)
+
     def run(self, cluster: Observation) -> None:
         if self.node.is_up and any(job.active for job in list_jobs(cluster.nodes[self.node.id].connection)):
             raise ClusterUnready(f"{self.node} is migrating slots")
@@ -216,7 +223,7 @@ class MoveSlots(Step):
                 state = state.changed([node], slots=tuple(sorted({*node.slots} ^ {*move.slots})))
         return state
 
-    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> Iterator[Loss]:
+    def list_losses(self, cluster: Observation, state: ClusterState, changes: Changes) -> Iterator[Loss]:
         for target_id in dict.fromkeys(move.target for move in self.moves):
             yield from list_placement_losses(cluster.topology, cluster.nodes[target_id], changes=changes)
 

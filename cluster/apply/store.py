@@ -28,7 +28,7 @@ from ..errors import NodeRefused, PlanError
 from .observe import Observation
 from .spec import REPLICA_MINIMUMS, ClusterSpec
 from .state import ClusterState
-from .steps import Step
+from .steps import Changes, Step
 
 _KEPT = (*SECRET_LINES, *SYNC_SETTINGS, "save")
 """The settings that stay when a file no longer has them, because they protect the data."""
@@ -46,7 +46,7 @@ class StoreSpec(Step):
 
     lines: tuple[str, ...]
     request: Mapping[str, str] = field(repr=False, compare=False)
-    changes: Mapping[str, str | None] = field(repr=False, compare=False)
+    changes: Changes = field(repr=False, compare=False)
     losses: tuple[Loss, ...] = field(compare=False)
     is_partial: bool
 
@@ -57,7 +57,7 @@ class StoreSpec(Step):
         catalog = {**state.catalog, **self.changes}
         return replace(state, catalog={name: value for name, value in catalog.items() if value is not None})
 
-    def list_losses(self, cluster: Observation, changes: Mapping[str, str | None]) -> tuple[Loss, ...]:
+    def list_losses(self, cluster: Observation, state: ClusterState, changes: Changes) -> tuple[Loss, ...]:
         return self.losses
 
     def run(self, cluster: Observation) -> None:

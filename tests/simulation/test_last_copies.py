@@ -101,10 +101,6 @@ def test_del_node_does_not_count_on_the_files_of_a_stopped_primary(world: World)
     stop_primary(world, primary)
     remove(world, first)
     wait_for(world, lambda: len(last.core.nodes) == 4)
-    with pytest.raises(LossRefused, match="no running node would save"):
-        remove(world, last, Risk.MAJORITY)
-    last.call("SAVE")
-    last.call("CONFIG", "SET", "appendonly", "no")
     with pytest.raises(LossRefused, match="only copy on disk"):
         remove(world, last, Risk.MAJORITY)
 

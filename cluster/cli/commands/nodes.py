@@ -22,6 +22,7 @@ from ...admin.membership import (
     forget_node,
     prepare_node,
 )
+from ...admin.persistence import list_departure_losses
 from ...admin.plan import Address
 from ...admin.recovery import choose_successor
 from ...admin.sentinel import fail_over_group
@@ -163,6 +164,9 @@ def del_node_command(
         if launched is None:
             node_id = topology.find_id(name)
             launched = target.local.find_node(node_id) if target.local is not None else None
+            if member := topology.members.get(node_id):
+                shard = topology.shard_of(member.myself.primary_id or "")
+                require_allowed(list_departure_losses(member, shard), allowed)
             will_stop = launched is not None and not keep_process
             address = forget_node(topology, node_id, allowed=allowed, will_stop=will_stop)
             operator.console.print(f"{address or node_id} was removed from the cluster")

@@ -226,9 +226,13 @@ def test_only_node_that_saves_is_not_removed(world: World, saver_index: int) -> 
     volatile = world.data_nodes[1 - saver_index]
     volatile.call("SAVE")  # A file from the past does not keep later writes.
     volatile.call("CONFIG", "SET", "appendonly", "no", "save", "")
+    spec = replace(file_of(others), replicas=0)
+    [loss] = start_runner(world, spec).preview(0).losses
+    assert "no running node would save the keys" in loss.description
     with pytest.raises(LossRefused, match="no running node would save the keys"):
-        start_runner(world, replace(file_of(others), replicas=0)).converge()
+        start_runner(world, spec).converge()
     assert world.data_nodes[saver_index].call("DBSIZE") == 1
+    start_runner(world, spec, allowed={Risk.DATA}).converge()
 
 
 def add_spare(world: World) -> tuple[ClusterSpec, Node]:
