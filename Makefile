@@ -29,7 +29,7 @@ cluster: $(BIN)/.runtime ## Create a local cluster, or start its stopped nodes
 stop: $(BIN)/.runtime ## Stop the local cluster
 	$(BIN)/pyredis-cluster stop
 
-test: $(BIN)/.test ## Run the in-process tests and a few real clusters (9 to 15 minutes on two cores)
+test: $(BIN)/.test ## Run the in-process tests and a few real clusters (4 to 15 minutes on two cores)
 	$(PYTEST) --tier default $(ARGS)
 
 test test-fast test-long: WORKERS := 2
