@@ -302,6 +302,9 @@ def _is_answering(node: ClusterNode) -> bool:
 
 def _is_rival(node: ClusterNode, primary: ClusterNode) -> bool:
     """Return whether `node` is another primary with the same shard ID that is not going to follow `primary`."""
-    return (
-        node is not primary and node.is_primary and (node.owned != 0 or node.promotion_epoch >= primary.promotion_epoch)
-    )
+    if node is primary or not node.is_primary:
+        return False
+    # 1. B wins an election, writes, and crashes before any node has heard of that. 2. A restarts, and overrides B's
+    # claim. 3. B returns while A waits for it. B is about to follow A, so A must compare its copy with B's.
+    has_lost_claim = node.record.slots & primary.owned != 0
+    return node.owned != 0 or (node.promotion_epoch >= primary.promotion_epoch and not has_lost_claim)
