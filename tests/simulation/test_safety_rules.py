@@ -26,7 +26,7 @@ from tests.support.simulated import Test, simulated
 pytestmark = pytest.mark.exhaustive
 
 VIOLATION = re.compile(
-    r"Violation: (lost-write|stale-read|unreplicated-reply|wrong-data|broken-promise|forgotten-state): "
+    r"Violation: (lost-write|lost-from-disk|stale-read|unreplicated-reply|wrong-data|broken-promise|forgotten-state): "
 )
 SETS = [RumorKind.SYNC_SET]
 
@@ -787,14 +787,14 @@ REPORTED_VOTES = {"reporting votes to the primary": in_successor_votes("on_pong"
 SAVED_VOTES = {"saving those votes": in_successor_votes("__init__", "in saved:", "in ():")}
 
 
-def elect_unannounced(stage: Stage) -> list[Node]:
+def elect_unannounced(stage: Stage, leading_s: float = 0.01) -> list[Node]:
     """Let b replace the isolated a, and kill b before any node has heard of that. Return a, b and three witnesses."""
     stage.add_witnesses(3, at=stage.nodes[0])
     a, b, *witnesses = stage.nodes
     stage.isolate(a)
     stage.censor([b], witnesses, [RumorKind.RECORD])
     stage.wait_for(lambda: is_primary(b))
-    stage.sleep(0.01)
+    stage.sleep(leading_s)
     stage.kill(b)
     stage.heal()
     return stage.nodes
@@ -804,6 +804,24 @@ def elect_unannounced(stage: Stage) -> list[Node]:
 def test_winner_of_an_unannounced_election_returns_late(stage: Stage) -> None:
     a, *_ = elect_unannounced(stage)
     stage.wait_for(lambda: a.core.health.ok)
+    stage.sleep(2)
+
+
+@history(
+    {"comparing with an overridden winner": in_core("recovery.copies:_is_rival", " and not has_lost_claim", "")},
+    shards=1,
+    is_sync=False,
+)
+def test_winner_of_an_unannounced_election_returns_while_the_primary_waits(stage: Stage) -> None:
+    stage.set_requests("none", stage.nodes[0])  # Otherwise a's counter would pass through the same values as b's.
+    a, b, *witnesses = elect_unannounced(stage, leading_s=0.1)
+    stage.kill(a)
+    stage.start(a)
+    stage.wait_for(lambda: a.is_ready and a.core.myself.config_epoch > b.core.myself.config_epoch)
+    stage.censor([a, *witnesses], [b], [RumorKind.RECORD])  # So that b reports its copy while it is still a primary.
+    stage.start(b)
+    stage.sleep(0.1)
+    stage.heal()
     stage.sleep(2)
 
 
@@ -883,3 +901,22 @@ def test_failed_election_does_not_delay_a_later_restart(stage: Stage) -> None:
     stage.kill(a, c, d)
     stage.start(a)
     stage.wait_for(lambda: a.is_ready and a.core.health.ok)
+
+
+def in_rebuild_check(old: str, new: str) -> Edit:
+    return Edit("persistence.aof.manager:AppendOnlyFile._reject_until_rebuilt", old, new)
+
+
+@history({"rejecting reads": in_rebuild_check(" or command.reads_keys", "")}, shards=1, is_sync=False)
+def test_replica_is_promoted_and_crashes_before_it_has_rebuilt_its_aof(stage: Stage) -> None:
+    a, b = stage.nodes
+    stage.set_requests("reads", b)
+    b.machine.can_fork = False
+    stage.force_full_sync(b)
+    stage.wait_for(lambda: b.data.append_only.is_waiting)
+    stage.sleep(0.1)
+    stage.send(b, "CLUSTER", "FAILOVER")
+    stage.wait_for(lambda: is_primary(b) and not is_primary(a))
+    stage.sleep(0.1)
+    stage.kill(b)
+    b.machine.can_fork = True

@@ -20,7 +20,7 @@ from ...config.kinds import ConfigError
 from ...execution.admission import Admission
 from ...execution.blocking import Blocking
 from ...execution.client import CLIENT_PRIMARY, Client
-from ...execution.command import CHECK_ANY, CHECK_WRITE, Command
+from ...execution.command import CHECK_ANY, Command
 from ...execution.connection import close_unanswered
 from ...execution.context import NodeContext
 from ...execution.observability.latency import LatencyMonitor
@@ -50,7 +50,7 @@ POSTPONED_MAX_MS: Final = 2000
 LOG_INTERVAL_MS: Final = 30_000
 """The interval between log messages about a persistent error."""
 
-_REBUILDING = CommandError("The append-only file is being rebuilt. Writes resume when the rewrite ends", "TRYAGAIN")
+_REBUILDING = CommandError("The append-only file is being rebuilt. Try again when the rewrite has ended", "TRYAGAIN")
 
 
 class BacklogOwner(Protocol):
@@ -416,7 +416,7 @@ class AppendOnlyFile:
             self.rewriting.abandon()
             self.discard()
             self.state = _TRANSITIONS.move(self.state, State.FIRST_REWRITE)
-            self.context.admission.add(Admission.AOF_REBUILD, CHECK_WRITE, self._reject_until_rebuilt)
+            self.context.admission.add(Admission.AOF_REBUILD, CHECK_ANY, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
 
     def has_missing_file(self) -> bool:
@@ -448,9 +448,9 @@ class AppendOnlyFile:
             self._set_error(error)
 
     def _reject_until_rebuilt(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        """Keep a replica that is promoted before its rewrite ends from acknowledging what a restart would not load."""
+        """Keep a replica that is promoted before its rewrite ends from serving data that a restart would not load."""
         must_be_durable = self._config.appendfsync == "always" and not self.context.state.is_replica
-        return _REBUILDING if must_be_durable and command.is_write else None
+        return _REBUILDING if must_be_durable and (command.is_write or command.reads_keys) else None
 
     def cron(self) -> None:
         """Retry failed or postponed writes, run the `everysec` fsync and start any rewrite that is due."""

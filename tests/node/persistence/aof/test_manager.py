@@ -633,11 +633,12 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("policy", ["always", "everysec"])
-def test_always_rejects_writes_until_the_file_is_rebuilt_after_a_full_sync(start: Start, policy: str) -> None:
+def test_always_serves_no_data_until_the_file_is_rebuilt_after_a_full_sync(start: Start, policy: str) -> None:
     node = start(appendfsync=policy)
     node.server.append_only.data_replaced()
-    assert node.run(b"SET", b"a", b"1").startswith(b"-TRYAGAIN" if policy == "always" else b"+OK")
-    assert node.ask("GET", "b") is None
+    for command in b"SET a 1", b"GET a", b"DBSIZE":
+        assert node.run(*command.split()).startswith(b"-TRYAGAIN") == (policy == "always")
+    assert node.run(b"PUBLISH", b"news", b"1") == b":0\r\n"
     node.server.persistence.child.wait()
     assert write(node, "SET", "a", "2") == b"OK"
     assert start().ask("GET", "a") == b"2"
