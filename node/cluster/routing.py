@@ -48,7 +48,10 @@ def _drop_declared(client: Client, keys: list[DatabaseKey]) -> list[DatabaseKey]
 
 
 def _count_missing(keys: list[DatabaseKey]) -> int:
-    return sum(database.get_raw(key) is None or database.is_expired(key) for database, key in keys)
+    """Count the keys that are not here. A primary also deletes those that have expired."""
+    # 1. A key expires on the source, which answers ASK. 2. The client writes that key on the target. 3. The source's
+    # clock is set back. If the source still had the old value, it would serve that instead of the target's.
+    return sum(not database.exists(key) for database, key in keys)
 
 
 @dataclass(eq=False)

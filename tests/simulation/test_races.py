@@ -205,3 +205,20 @@ def test_full_sync_ends_if_its_replica_leaves_after_the_child(world: World) -> N
     world.scheduler.sleep(0.3)
     assert primary.data.replication.primary.full_sync is None
     assert primary.data.persistence.changes == 0
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_source_deletes_an_expired_key_before_it_answers_ask(world: World) -> None:
+    """Otherwise the key returns on a node whose clock is behind, and hides the target's value."""
+    source, target, replica, _ = world.nodes
+    source.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+    source.call("SET", "b", "old", "PX", 10)
+    target.call("CLUSTER", "SETSLOT", key_slot(b"b"), "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", key_slot(b"b"), "MIGRATING", target.core.myself.id)
+    world.scheduler.sleep(0.02)
+    with ClusterClient(source.address.host, source.address.port) as client:
+        client.set("b", "new")
+    source.machine.clock_error_ns = -60 * 10**9
+    with pytest.raises(NodeRefused, match="ASK"):
+        source.call("GET", "b")
+    wait_for(world, lambda: not replica.data.keyspace.count_in_slot(key_slot(b"b")))
