@@ -48,10 +48,15 @@ def _drop_declared(client: Client, keys: list[DatabaseKey]) -> list[DatabaseKey]
 
 
 def _count_missing(keys: list[DatabaseKey]) -> int:
-    """Count the keys that are not here. A primary also deletes those that have expired."""
+    """Count the keys that are not here. A primary also deletes those that have expired, unless writes are paused."""
+    return sum(not database.exists(key) for database, key in keys)
+
+
+def _are_deleted(keys: list[DatabaseKey]) -> bool:
+    """Return whether no value is stored for any of the keys, not even an expired one."""
     # 1. A key expires on the source, which answers ASK. 2. The client writes that key on the target. 3. The source's
     # clock is set back. If the source still had the old value, it would serve that instead of the target's.
-    return sum(not database.exists(key) for database, key in keys)
+    return all(database.get_raw(key) is None for database, key in keys)
 
 
 @dataclass(eq=False)
@@ -272,7 +277,7 @@ class ClusterRouter:
                 keys = _drop_declared(client, keys)
             missing = _count_missing(keys)
             if migrating and missing:
-                return TRYAGAIN if missing < len(keys) else self.ask(client, slot, slot_map.migrating[slot])
+                return self.ask(client, slot, slot_map.migrating[slot]) if _are_deleted(keys) else TRYAGAIN
             if importing and asking:
                 if client.backend is not None:
                     return None  # A gateway asks only after the source has reported every key as missing.

@@ -215,7 +215,10 @@ def test_source_deletes_an_expired_key_before_it_answers_ask(world: World) -> No
     source.call("SET", "b", "old", "PX", 10)
     target.call("CLUSTER", "SETSLOT", key_slot(b"b"), "IMPORTING", source.core.myself.id)
     source.call("CLUSTER", "SETSLOT", key_slot(b"b"), "MIGRATING", target.core.myself.id)
+    source.call("CLIENT", "PAUSE", 100, "WRITE")
     world.scheduler.sleep(0.02)
+    with pytest.raises(NodeRefused, match="TRYAGAIN"):  # A paused node cannot delete.
+        source.call("SET", "b", "new")
     with ClusterClient(source.address.host, source.address.port) as client:
         client.set("b", "new")
     source.machine.clock_error_ns = -60 * 10**9
