@@ -102,5 +102,4 @@ def keep_diverged_primary(world: World, truth: Truth) -> None:
         is_serving = not (primary.data.state.is_replica or primary.data.replication.guard.ahead)
         if primary.address.port in ports and is_serving and truth.is_leader(primary):
             world.timeline.note("", f"[the operator keeps the data of {primary}]")
-            truth.rules.on_forced(primary)
             primary.call("REPLICAOF", "NO", "ONE")

@@ -190,9 +190,7 @@ class Truth:
         writers = [each.command for each in calls if each.command.may_write]
         write = max(writers, key=lambda command: command.is_write, default=None)
         if call.command.name == "replicaof" and call.has_answer and not call.client.name.startswith(b"sentinel-"):
-            link = copy.data.replication.link
-            if link is not copy.link or (link and link.conflict):  # Otherwise the command has changed nothing.
-                copy.chosen_link = link
+            self._on_operators_replicaof(copy)
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
@@ -205,6 +203,14 @@ class Truth:
             self._add_reply(copy, call, [each for each in calls if each.command.is_write or each.command.reads_keys])
         elif call.is_direct and not call.reply:
             self.replies.on_blocked(copy)
+
+    def _on_operators_replicaof(self, copy: Copy) -> None:
+        """Record the choice of data that the command implies, whether or not the operator has meant it."""
+        link = copy.data.replication.link
+        if link is not copy.link or (link and link.conflict):
+            copy.chosen_link = link
+        elif link is None and copy.shard.leader is copy:  # "To keep its data instead, run REPLICAOF NO ONE."
+            self.rules.on_forced(copy.node)
 
     def _add_reply(self, copy: Copy, call: Call, uses: list[Call]) -> None:
         """Record a reply, unless all its uses of the data have been rejected."""
