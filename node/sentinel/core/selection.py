@@ -91,6 +91,11 @@ def _has_restarted_as_replica(primary: DataServer) -> bool:
     )
 
 
+def _has_lost_role(primary: DataServer) -> bool:
+    """Return whether it is a replica because of a restart, and not because an operator has demoted it."""
+    return _has_restarted_as_replica(primary) or (primary.has_boot_role and not primary.report.is_primary)
+
+
 def _is_required(group: Group, node: DataServer, positions: Positions) -> bool:
     """Return whether a copy that is not intact has to be compared with that of `node`."""
     primary = group.primary
@@ -206,8 +211,7 @@ def _list_contenders(group: Group) -> tuple[list[DataServer], bool]:
     primary, reporting = group.primary.report, _list_reporting(group)
     related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
     # 1. A detached replica lacks writes. 2. The primary restarts as its replica. That is no operator's choice.
-    has_lost_role = _has_restarted_as_replica(group.primary) or (group.primary.has_boot_role and not primary.is_primary)
-    if (later := _list_later(group)) or not related or has_lost_role:
+    if (later := _list_later(group)) or not related or _has_lost_role(group.primary):
         return later or reporting, True
     # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
     return [node for node in related if not primary.lineage.split(node.report.lineage)[1]], not primary.is_primary
@@ -236,7 +240,9 @@ def _measure_without_strays(group: Group, node: DataServer, rival: DataServer) -
     # 1. B restarts as a primary, and C copies its writes. 2. Those bytes outweigh the acknowledged writes that D has.
     report = node.report
     reached, own = report.lineage.split(rival.report.lineage)
-    if reached and has_cause(own[:1], Cause.MANUAL):
+    # A primary that starts as a replica begins no branch, so a start that has dropped the rival's writes is a stray's.
+    has_dropped_writes = has_cause(own[:1], Cause.START) and rival.report.lineage.split(report.lineage)[0] > reached
+    if reached and (has_cause(own[:1], Cause.MANUAL) or (has_dropped_writes and _has_lost_role(group.primary))):
         return reached
     others = [each.report for each in _list_reporting(group) if each is not group.primary]
     strays = {each.replid: each.inherited_offset for each in others if each.is_primary and each.lineage.has_restarted}

@@ -569,3 +569,27 @@ def test_writes_of_a_demoted_stray_do_not_outrank_the_primarys(world: World) -> 
     assert world.timeline.wait_for_line("+switch-master", 60)
     settle(world)
     assert primary.call("MGET", "early", "later", "stray") == [b"1", b"1", None]
+
+
+@simulated(
+    topology="sentinel", replicas=1, persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
+)
+def test_stray_does_not_win_by_restarting_again(world: World) -> None:
+    """Its second start loads the writes of its first, which then look like those of the primary."""
+    (stray, primary), [sentinel] = world.data_nodes, world.sentinels
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 10)
+    settle(world)
+    sentinel.process.freeze()
+    shut_down(stray)
+    primary.call("SET", "later", 1)
+    kill(primary)
+    start(world, stray)
+    stray.call("SET", "stray", "x" * 10_000)
+    shut_down(stray)
+    start(world, stray)
+    start(world, primary)
+    sentinel.process.thaw()
+    settle(world)
+    assert stray.call("KEYS", "*") == [b"later"]
+    assert has_set_aside(stray, b"stray")
