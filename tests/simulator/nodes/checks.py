@@ -97,7 +97,7 @@ def allowing_agreement(world: World, load: Load) -> Iterator[None]:
     if not world.settings.is_slow_cluster:
         yield
         return
-    with load.swarm.pausing_index_changes():
+    with load.swarm.pausing("create-index"):
         _wait_for_index_changes(world)
         yield
 

@@ -83,15 +83,16 @@ def watch_until_matched(run: Injection) -> None:
     world = run.world
     runner.SETTLE_S, runner.ABSENCE_S, runner.WATCH_POLL_S = 0, 0.5, 0.3
     deadline_s, statuses = world.scheduler.now_s + CONVERGENCE_TIMEOUT_S, [""]
-    while {*statuses} != {MATCHES}:
-        if world.scheduler.now_s > deadline_s:
-            raise Violation("unavailable", f"apply ends with {statuses}")
-        listed = run.rng.sample(world.data_nodes, 2) + world.neighbors
-        with watching(world, listed, run.rng.randint(1, 2)) as statuses:
-            run.sleep_up_to(1.5)
-        if "fix`" in statuses[0]:
-            with suppress(OperatorError):
-                fix_open_slots(world)
+    with run.load.swarm.pausing("FLUSHALL"):  # Each flush fails the migration, so a slow one might never end.
+        while {*statuses} != {MATCHES}:
+            if world.scheduler.now_s > deadline_s:
+                raise Violation("unavailable", f"apply ends with {statuses}")
+            listed = run.rng.sample(world.data_nodes, 2) + world.neighbors
+            with watching(world, listed, run.rng.randint(1, 2)) as statuses:
+                run.sleep_up_to(1.5)
+            if "fix`" in statuses[0]:
+                with suppress(OperatorError):
+                    fix_open_slots(world)
 
 
 @fault(0, is_planned=True, applies=lambda settings: settings.is_cluster)

@@ -95,12 +95,13 @@ class Swarm:
             scheduler.sleep(rng.uniform(0, rng.choice(BUSY_PAUSES_MAX_S)))
 
     @contextmanager
-    def pausing_index_changes(self) -> Iterator[None]:
-        """Send no new changes of indexes during the block."""
-        templates = [*self._mix.rare_templates]
-        self._mix.rare_templates[:] = [each for each in templates if "create-index" not in each]
+    def pausing(self, word: str) -> Iterator[None]:
+        """During the block, send no new rare commands whose template contains `word`."""
+        templates = self._mix.rare_templates
+        paused = [each for each in templates if word in each]
+        templates[:] = [each for each in templates if each not in paused]
         yield
-        self._mix.rare_templates[:] = templates
+        templates += paused
 
     def burst(self) -> None:
         """Write to some of the slots, because a fault is about to begin."""
