@@ -11,8 +11,10 @@ import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
 from pyredis_cluster.node.host.system import HOST
+from pyredis_cluster.node.persistence.aof.manifest import Manifest
 
 from tests.simulator.nodes.checks import fingerprint
+from tests.simulator.nodes.machine.disk import Directory, File
 from tests.simulator.nodes.script import run_inside, settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
@@ -261,3 +263,33 @@ def test_node_outlives_a_failed_save_that_no_message_depends_on(world: World) ->
     node.core.outbox.persist_lazily()
     assert world.timeline.wait_for_line("Cannot update the cluster config file", 5)
     assert node.call("INCR", "n") == 1
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_manifest_lists_only_files_that_survive_a_power_cut(world: World) -> None:
+    """A power cut can keep the manifest's rename, and lose an earlier change of the same directory."""
+    [node] = world.nodes
+    disk, rename, unsynced = node.machine.disk, node.machine.disk.rename, list[set[str]]()
+
+    def check_rename(source: str, target: str) -> None:
+        if target.endswith(".manifest"):
+            file, (directory, _) = disk.find(source), disk.split(target)
+            assert isinstance(file, File)
+            listed = {entry.name for entry in Manifest.parse(bytes(file.data)).files}
+            unsynced.append(listed - directory.synced_entries.keys())
+        rename(source, target)
+
+    def wait_for_rewrite() -> None:
+        wait_for(world, lambda: not node.data.persistence.child_active)
+
+    disk.rename = check_rename  # type: ignore[method-assign]
+    node.machine.cut_power()
+    disk.root.change({"data": Directory()})
+    cut_power(world, node)
+    node.call("BGREWRITEAOF")
+    wait_for_rewrite()
+    node.call("CONFIG", "SET", "appendonly", "no")
+    node.call("CONFIG", "SET", "appendonly", "yes")
+    wait_for_rewrite()
+    assert len(unsynced) >= 4
+    assert not any(unsynced)

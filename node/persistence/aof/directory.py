@@ -146,6 +146,9 @@ class AofFiles:
 
     def put(self, manifest: Manifest) -> None:
         """Replace the manifest atomically and durably. After an OSError, a restart may find either one."""
+        # 1. A new file is created or renamed. 2. The manifest that lists it is renamed. 3. A power cut keeps only 2.
+        if {*manifest.files} - {*self.manifest.files}:
+            sync_path(self.directory)
         write_atomically(self.manifest_path, [manifest.text()], durable=False)
         old, self.manifest, self.has_own_data = self.manifest, manifest, True  # Its file names must not be used again.
         self._is_manifest_synced = False
