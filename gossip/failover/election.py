@@ -462,8 +462,8 @@ class Election:
             self._restart_manual(manual)
         elif manual.ready:
             return
-        elif primary.failed and manual.target_offset is None:
-            # The primary never paused, so a sibling may have more data. An automatic election compares the copies.
+        elif primary.failed:
+            # This replica has not caught up, so a sibling may have more. An automatic election compares the copies.
             self._outbox.log("warning", "Manual failover aborted, because the master has failed.")
             self.cancel_manual()
         elif manual.target_offset is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from random import Random
 
 import pytest
@@ -225,3 +226,17 @@ def test_source_deletes_an_expired_key_before_it_answers_ask(world: World) -> No
     with pytest.raises(NodeRefused, match="ASK"):
         source.call("GET", "b")
     wait_for(world, lambda: not replica.data.keyspace.count_in_slot(key_slot(b"b")))
+
+
+@simulated(topology="cluster", shards=2, replicas=2)
+def test_manual_failover_that_has_not_caught_up_ends_with_its_primary(world: World) -> None:
+    """The replica collects its votes while it catches up. They must not promote it over a sibling with more."""
+    primary, lagging, sibling = world.list_shards()[0]
+    with world.stall_streams([lagging], [primary]):
+        primary.call("SET", "b", 1)
+        lagging.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: lagging.core.election.is_standing)
+        world.scheduler.sleep(0.05)
+        primary.process.terminate(signal.SIGKILL)
+        wait_for(world, lambda: not (lagging.data.state.is_replica and sibling.data.state.is_replica))
+    assert sibling.call("GET", "b") == b"1"
