@@ -129,6 +129,7 @@ class Copy:
     Attributes:
         depth: The number of commands in progress. Only the content between two commands is a version.
         term: Under which it takes itself for the leader, or None.
+        is_chosen: Whether an operator has sent it REPLICAOF NO ONE while it was a primary.
         has_followed: Whether it has been in sync with a primary of its shard.
         reports: The latest one that it has received from each node, by node ID.
         failed_ids: The nodes that it had marked as failed when it was last a replica, until it leads.
@@ -155,7 +156,7 @@ class Copy:
         self.has_loaded_nothing = not self.content and not self.data.journal.offset
         self.depth = 0
         self.is_primary = not self.data.state.is_replica
-        self.has_been_replica = self.has_followed = self.has_handed_over = False
+        self.has_been_replica = self.is_chosen = self.has_followed = self.has_handed_over = False
         self.has_lacked_memory = node.machine.lacks_memory
         self.is_aof_failing = False
         self.term: Term | None = None

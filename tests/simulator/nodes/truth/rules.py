@@ -321,7 +321,7 @@ class SentinelRules(Rules):
         for _ in self._copies:
             if link := source.data.replication.link:
                 source = next((each for each in self._copies.values() if each.node.address.port == link.port), source)
-        if source.has_been_replica or source in self._selections:
+        if source.has_been_replica or source.is_chosen or source in self._selections:
             return  # A Sentinel or an operator has chosen it.
         for history in (copy.shard.history.acknowledged, *(each.acknowledged for each in self._restarts)):
             if not copy.may_include(required := _share(before, history)):

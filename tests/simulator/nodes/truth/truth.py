@@ -209,8 +209,10 @@ class Truth:
         link = copy.data.replication.link
         if link is not copy.link or (link and link.conflict):
             copy.chosen_link = link
-        elif link is None and copy.shard.leader is copy:  # "To keep its data instead, run REPLICAOF NO ONE."
-            self.rules.on_forced(copy.node)
+        elif link is None:  # "To keep its data instead, run REPLICAOF NO ONE."
+            copy.is_chosen = True
+            if copy.shard.leader is copy:
+                self.rules.on_forced(copy.node)
 
     def _add_reply(self, copy: Copy, call: Call, uses: list[Call]) -> None:
         """Record a reply, unless all its uses of the data have been rejected."""
