@@ -77,6 +77,7 @@ class AofFiles:
             self.manifest = Manifest()
             with contextlib.suppress(FileNotFoundError):
                 self.manifest = Manifest.parse(HOST.read_file(path))
+                self._is_manifest_synced = False  # The last process may have died just after it had replaced it.
             self.synced_sizes = inventory.check(path, self.manifest) if self._config.aof_checksum else {}
         except OSError as error:
             raise LoadError(
@@ -127,7 +128,7 @@ class AofFiles:
         with contextlib.suppress(FileExistsError):
             HOST.mkdir(self.directory, 0o755)
         sync_path(self.directory.parent)
-        sync_path(self.directory)  # The last process may have died just after it had replaced the manifest.
+        self.sync_manifest()
         self.lock.acquire(self.manifest_path)
 
     def set_aside(self) -> PurePath:
@@ -145,16 +146,17 @@ class AofFiles:
         return aside
 
     def put(self, manifest: Manifest) -> None:
-        """Replace the manifest atomically and durably. After an OSError, a restart may find either one."""
+        """Make a manifest with new files the current one, durably. After an OSError, a restart may find either one."""
         # 1. A new file is created or renamed. 2. The manifest that lists it is renamed. 3. A power cut keeps only 2.
-        if {*manifest.files} - {*self.manifest.files}:
-            sync_path(self.directory)
-        write_atomically(self.manifest_path, [manifest.text()], durable=False)
-        old, self.manifest, self.has_own_data = self.manifest, manifest, True  # Its file names must not be used again.
-        self._is_manifest_synced = False
+        sync_path(self.directory)
+        self._replace_manifest(manifest)
         self.sync_manifest()
-        if manifest.files != old.files:
-            inventory.save(self.manifest_path, manifest)
+        inventory.save(self.manifest_path, manifest)
+
+    def _replace_manifest(self, manifest: Manifest) -> None:
+        write_atomically(self.manifest_path, [manifest.text()], durable=False)
+        self.manifest, self.has_own_data = manifest, True  # Its file names must not be used again.
+        self._is_manifest_synced = False
 
     def sync_manifest(self) -> None:
         """Make the manifest durable, unless it already is. Raises OSError."""
@@ -171,11 +173,13 @@ class AofFiles:
         """Delete the files that a rewrite has made obsolete. Raises OSError."""
         if self._config.aof_disable_auto_gc or not self.manifest.history:
             return
+        self.sync_manifest()
         for entry in self.manifest.history:
             log.info("Removing the history file %s in the background", entry.name)
             with contextlib.suppress(FileNotFoundError):
                 HOST.unlink(self.path(entry))
-        self.put(self.manifest.without_history())
+        # A restart can load the previous manifest just as well, so clients need not wait for one more sync now.
+        self._replace_manifest(self.manifest.without_history())
 
     def trim(self, entry: FileEntry, size: int) -> None:
         """Remove a torn tail. Raises OSError."""

@@ -242,7 +242,7 @@ class AofRewriter:
     def cron(self) -> None:
         """Start a rewrite that is due, unless a child is running or the backoff applies."""
         with contextlib.suppress(OSError):
-            self._file.files.sync_manifest()  # The last rewrite may have failed there.
+            self._file.files.sync_manifest()  # The last rewrite has left that out, or has failed there.
         if self._file.persistence.child_active:
             return
         if not self.scheduled:

@@ -99,8 +99,8 @@ BUGS = {
     ),
     "unsynced-manifest": Bug(
         "persistence.aof.directory:AofFiles.put",
-        "self._is_manifest_synced = False",
-        "return",
+        "self.sync_manifest()",
+        "self._is_manifest_synced = True; return",
         _syncs_alone,
         "power-cut",
     ),

@@ -658,11 +658,11 @@ def test_node_does_not_claim_the_files_of_a_node_with_a_similar_name(start: Star
 
 
 def test_failed_sync_of_the_manifest_is_repeated(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    node, sync_path = start(), Mock(side_effect=[OSError(errno.EIO, "Input/output error"), None])
+    node, sync_path = start(), Mock(side_effect=[None, OSError(errno.EIO, "Input/output error"), None])
     monkeypatch.setattr("pyredis_cluster.node.persistence.aof.directory.sync_path", sync_path)
     aof = node.server.append_only
     with pytest.raises(OSError, match="Input/output"):
         aof.files.put(aof.files.manifest)
     for _ in range(3):
         aof.cron()
-    assert sync_path.call_count == 2
+    assert sync_path.call_count == 3
