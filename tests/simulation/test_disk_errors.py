@@ -293,3 +293,17 @@ def test_manifest_lists_only_files_that_survive_a_power_cut(world: World) -> Non
     wait_for_rewrite()
     assert len(unsynced) >= 4
     assert not any(unsynced)
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_rewrite_that_began_without_an_aof_does_not_become_its_first(world: World) -> None:
+    """No file has the writes since that rewrite's fork."""
+    [node] = world.nodes
+    node.call("CONFIG", "SET", "appendonly", "no")
+    first_line = len(world.timeline.lines)
+    with node.connect() as connection:
+        connection.pipeline([("BGREWRITEAOF",), ("SET", "k", "v"), ("CONFIG", "SET", "appendonly", "yes")])
+    wait_for(world, lambda: not node.data.append_only.is_waiting)
+    assert not any("Failed to install" in line for line in world.timeline.lines[first_line:])
+    cut_power(world, node)
+    assert node.call("GET", "k") == b"v"

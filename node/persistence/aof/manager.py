@@ -373,6 +373,7 @@ class AppendOnlyFile:
     def _on_appendonly_change(self) -> None:
         """Apply CONFIG SET appendonly."""
         if self._config.appendonly and self.state is State.OFF:
+            self.rewriting.abandon()  # No file has the writes since the fork of a rewrite that is running.
             self.state = _TRANSITIONS.move(self.state, State.FIRST_REWRITE)
             if not self.rewriting.begin_or_schedule():
                 self.stop()
