@@ -66,6 +66,14 @@ def _require_outcome(run: Injection, jobs: Sequence[Job], outcome: JobState) -> 
 
 
 def _delay_handoffs(run: Injection) -> AbstractContextManager[None]:
+    """Deny new epochs. A job that has failed can leave a won ballot, with which the next one would need no request."""
+    reservations = [node.core.reservation for node in run.world.data_nodes]
+    require(
+        run,
+        lambda: not any(each._is_useful(*item) for each in reservations for item in each._ballots.items()),
+        "a ballot stays open",
+        with_load=False,
+    )
     return run.world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST]))
 
 
