@@ -217,8 +217,7 @@ class Run:
             self._wait_until("unavailable", checks.find_reported_problem, 0.2)
         self._wait_until("unavailable", checks.find_lag, 0.005)
 
-    @staticmethod
-    def _repair(world: World) -> str | None:
+    def _repair(self, world: World) -> str | None:
         """Finish what the operator has begun, and a fault has interrupted."""
         if problem := checks.find_unrecovered(world):
             return problem
@@ -226,6 +225,7 @@ class Run:
             world.data_nodes[0].call("CONFIG", "SET", "cluster-durability", "async")
             return "the cluster stays in sync mode"
         if checks.has_open_slots(world):
+            self._truth.replies.on_fix()
             checks.fix_open_slots(world)
             return "slots stay open"
         for node in world.data_nodes:

@@ -26,6 +26,7 @@ class Replies:
         self.losses: list[LossWindow] = []
         self._world = world
         self._copies = copies
+        self._slots_with_lost_moves: set[int] = set()
 
     def _fail(self, kind: str, text: str, reason: str) -> None:
         self._world.timeline.fail(kind, f'{text}\nThe documentation says: "{reason}"')
@@ -106,8 +107,19 @@ class Replies:
         for version in versions:
             for key in version.changes:
                 starts_s[key.slot] = min(starts_s.get(key.slot, inf), 0 if version.is_move else version.time_s)
+                if version.is_move:
+                    self._slots_with_lost_moves.add(key.slot)
         for slot, start_s in starts_s.items():
             self._add_window((slot, slot), start_s, [*self._world.nodes, *self._world.retired])
+
+    def on_fix(self) -> None:
+        """If a source has lost the start of a migration, "clients cannot reach the moved keys" until now."""
+        primaries = self._world.list_primaries()
+        importing = {slot for node in primaries for slot in node.core.slot_map.importing}
+        migrating = {slot for node in primaries for slot in node.core.slot_map.migrating}
+        for slot in sorted(self._slots_with_lost_moves & importing - migrating):
+            self._add_window((slot, slot), 0, self._world.nodes)
+        self._slots_with_lost_moves.clear()
 
     def _add_window(self, slots: tuple[int, int], start_s: float, nodes: list[Node]) -> None:
         now_s = self._world.scheduler.now_s
