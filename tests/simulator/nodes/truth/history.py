@@ -174,12 +174,10 @@ class History:
         return min(map(self.share_of, candidates), key=lambda version: version.depth, default=ROOT)
 
     def choose_best(self, candidates: Candidates) -> Version:
-        """Return the candidate that has most of this history. Nothing distinguishes it from the others."""
-        return (
-            candidates[0]
-            if len(candidates) == 1
-            else max(candidates, key=lambda version: (self.share_of(version).depth, version in self))
-        )
+        """Return the candidate that has most of this history, or else the latest. No key tells them apart."""
+        if len(candidates) == 1:
+            return candidates[0]
+        return max(candidates, key=lambda version: (self.share_of(version).depth, version in self, version.depth))
 
     def move_to(self, version: Version) -> None:
         shared = self.share_of(version)
