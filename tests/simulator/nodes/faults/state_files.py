@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from copy import deepcopy
 
+from pyredis_cluster.gossip.model.errors import CorruptedConfig
+from pyredis_cluster.gossip.model.member import Removal
 from pyredis_cluster.gossip.model.nodes_conf import SavedState, load
 
 from ..machine.disk import Directory, Disk, File
@@ -172,14 +174,28 @@ def _parse(content: bytes | None) -> SavedState:
     return load(content.decode())
 
 
+def _list_saved_removals(nodes: Iterable[Node]) -> Iterator[Removal]:
+    for node in nodes:
+        with suppress(CorruptedConfig, UnicodeDecodeError):
+            yield from _parse(read_file(node.machine.disk, NODES_FILE) or b"").removals
+
+
 @fault(applies=lambda settings: settings.is_cluster)
 def old_nodes_conf(run: Injection) -> Steps:
-    """Restore an earlier nodes.conf. It is not from before the node joined, because a node would trust that one."""
+    """Restore an earlier nodes.conf. It is not from before the node joined, because a node would trust that one.
+
+    Nor does it erase the last record of a removal, which no node could recover.
+    """
     node = _stop_one(run, run.world.data_nodes)
     disk = node.machine.disk
     current = _parse(read_file(disk, NODES_FILE))
     earlier = {content: _parse(content) for content in disk.overwritten[NODES_FILE][-30:]}
-    usable = [content for content, each in earlier.items() if each.my_id == current.my_id and len(each.records) > 2]
+    last_records = {*current.removals} - {*_list_saved_removals(it for it in run.world.data_nodes if it is not node)}
+    usable = [
+        content
+        for content, each in earlier.items()
+        if each.my_id == current.my_id and len(each.records) > 2 and last_records <= {*each.removals}
+    ]
     _replace(run, node, NODES_FILE, {"old": usable if len(current.records) > 2 else []})
     if _parse(read_file(disk, NODES_FILE)).last_vote_epoch < current.last_vote_epoch:
         node.forgotten_epoch = max(node.forgotten_epoch, current.last_vote_epoch)
