@@ -16,7 +16,7 @@ from pyredis_cluster.node.persistence.aof.manifest import Manifest
 from tests.simulator.nodes.checks import fingerprint
 from tests.simulator.nodes.machine.disk import Directory, File
 from tests.simulator.nodes.script import run_inside, settle, wait_for
-from tests.simulator.nodes.world import Node, World
+from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
 
 RETRY_SOON = {"persistence.aof.rewrite.FIRST_REWRITE_RETRY_MS": 100}
@@ -307,3 +307,29 @@ def test_rewrite_that_began_without_an_aof_does_not_become_its_first(world: Worl
     assert not any("Failed to install" in line for line in world.timeline.lines[first_line:])
     cut_power(world, node)
     assert node.call("GET", "k") == b"v"
+
+
+@pytest.mark.parametrize("is_listed", [False, True], ids=["undeleted", "history"])
+@pytest.mark.parametrize("starts_with_aof", [False, True], ids=["config-set", "start"])
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_obsolete_incremental_file_is_not_used_again(world: World, is_listed: bool, starts_with_aof: bool) -> None:
+    """A rewrite while the AOF is off leaves no incremental file in use, so the manifest forgets the last number."""
+    [node] = world.nodes
+    directory = node.machine.disk.find(f"{DATA_DIRECTORY}/appendonlydir")
+    assert isinstance(directory, Directory)
+    node.call("INCR", "k")
+    node.call("CONFIG", "SET", "appendonly", "no", "aof-disable-auto-gc", "yes" if is_listed else "no")
+    obsolete = directory.entries[name := "appendonly.aof.1.incr.aof"]
+    node.call("BGREWRITEAOF")
+    wait_for(world, lambda: not node.data.persistence.child_active)
+    directory.change({name: obsolete})  # A power cut may undo the deletion.
+    node.machine.disk.sync_all()
+    node.arguments = ["--appendonly", "yes" if starts_with_aof else "no"]
+    cut_power(world, node)
+    node.call("CONFIG", "SET", "appendonly", "yes")
+    wait_for(world, lambda: node.data.append_only.is_on)
+    assert node.call("INCR", "k") == 2
+    assert not any("has been deleted" in line for line in world.timeline.lines)
+    node.arguments = []
+    cut_power(world, node)
+    assert node.call("GET", "k") == b"2"

@@ -6,6 +6,7 @@ import contextlib
 import errno
 import logging
 import re
+from dataclasses import replace
 from pathlib import PurePath
 from typing import Final
 
@@ -144,6 +145,12 @@ class AofFiles:
             sync_path(self.directory)
         self.manifest = Manifest(base_number=old.base_number, increment_number=old.increment_number)
         return aside
+
+    def add_increment(self, manifest: Manifest) -> Manifest:
+        """Return a manifest with one more incremental file. Skip obsolete files that a power cut has brought back."""
+        while self.size((extended := manifest.with_increment(self.name)).increments[-1]):
+            manifest = replace(manifest, increment_number=extended.increment_number)
+        return extended
 
     def put(self, manifest: Manifest) -> None:
         """Make a manifest with new files the current one, durably. After an OSError, a restart may find either one."""

@@ -150,7 +150,7 @@ class AppendOnlyFile:
                 write_snapshot_file(files.path(manifest.base), self.rewriting.base(), incremental_fsync=False)
                 log.info("Creating AOF base file %s on server start", manifest.base.name)
             if not manifest.increments:
-                manifest = manifest.with_increment(files.name)
+                manifest = files.add_increment(manifest)
             for entry in files.manifest.increments:  # Clients are about to see what the last process never synced.
                 sync_path(files.path(entry))
             last = manifest.increments[-1]
@@ -189,7 +189,7 @@ class AppendOnlyFile:
         """Switch to a new incremental file at the start of a rewrite. Raises OSError."""
         files = self.files
         if self.state is State.FIRST_REWRITE:
-            self._write_to(files.temporary_increment, files.manifest.increment_number + 1, is_new=True)
+            self._write_to(files.temporary_increment, files.manifest.next_increment_number, is_new=True)
             log.info("Creating AOF incr file %s on background rewrite", files.temporary_increment.name)
         elif self._writer is not None:
             # Complete this file first: only the last file may be truncated after a crash.
@@ -197,7 +197,7 @@ class AppendOnlyFile:
             if self.error is not None:
                 raise self.error
             self._sync(self._writer)
-            manifest = files.manifest.with_increment(files.name)
+            manifest = files.add_increment(files.manifest)
             entry = manifest.increments[-1]
             HOST.touch(files.path(entry))
             files.put(manifest)

@@ -54,6 +54,12 @@ class Manifest:
         """The files that contain the dataset, in load order."""
         return self.increments if self.base is None else (self.base, *self.increments)
 
+    @property
+    def next_increment_number(self) -> int:
+        """A number that no listed file has. Deleting a history file would otherwise delete the new one."""
+        obsolete = [entry.number for entry in self.history if entry.name.endswith(".incr.aof")]
+        return max([self.increment_number, *obsolete]) + 1
+
     def text(self) -> bytes:
         """Return the contents of the manifest file."""
         entries = (*((self.base,) if self.base is not None else ()), *self.history, *self.increments)
@@ -91,7 +97,7 @@ class Manifest:
 
     def with_increment(self, file_name: str) -> Self:
         """Return a copy with a new incremental file at the end."""
-        number = self.increment_number + 1
+        number = self.next_increment_number
         entry = FileEntry(f"{file_name}.{number}.incr.aof", number, INCREMENT)
         return replace(self, increments=(*self.increments, entry), increment_number=number)
 

@@ -45,3 +45,8 @@ def test_errors_have_the_redis_message_and_line_number(data: bytes, reason: str,
     with pytest.raises(ManifestError) as error:
         Manifest.parse(data)
     assert (error.value.reason, error.value.line) == (reason, line)
+
+
+def test_new_increment_does_not_take_the_name_of_a_history_file() -> None:
+    rewritten = Manifest().with_increment("a").with_base("a", is_rdb=True, kept=0)
+    assert Manifest.parse(rewritten.text()).with_increment("a").increments[0].name == "a.2.incr.aof"
