@@ -197,18 +197,38 @@ class ClusterRules(Rules):
                 yield Claim(copy, copy.list_known(), ASKS)
             if report and report.copy is old and report.is_stopping and old.is_persistent:
                 yield Claim.for_all_of(copy, FINAL)
-            if not is_intact and (reason := self._find_requirement(winner, version, copy, known, old)):
+            if not is_intact and (reason := self._find_requirement(winner, copy, known, old)):
                 yield Claim.for_all_of(copy, reason)
 
-    def _find_requirement(self, winner: Copy, version: Version, copy: Copy, known: ClusterNode, old: Copy) -> str:
+    def _find_requirement(self, winner: Copy, copy: Copy, known: ClusterNode, old: Copy) -> str:
         """Return why a winner that is not intact had to compare its copy with another, or an empty string."""
-        core = winner.data.cluster.core
-        if winner.has_been_replica:
-            return REQUIRED if copy.node is old.node else ""
-        if winner.is_persistent and winner.has_loaded_nothing:
+        if not winner.has_been_replica:
+            return self._find_wait(winner, known)
+        if copy.node is not old.node:
+            return ""
+        # The old leader's promotion may be unknown to its predecessor, which then "asks that replica to stand".
+        predecessor = _find_restarted_primary(winner)
+        if predecessor is None or predecessor is copy:
+            return REQUIRED
+        return self._find_wait(predecessor, predecessor.data.cluster.core.nodes.get(known.id, known))
+
+    def _find_wait(self, primary: Copy, replica: ClusterNode) -> str:
+        """Return why a restarted primary still has to wait for a silent replica, or an empty string."""
+        core = primary.data.cluster.core
+        if primary.is_persistent and primary.has_loaded_nothing:
             return NO_DEADLINE
-        silent_s = min(self._now_s - winner.started_s, (core.now_ms - known.heard_at_ms) / 1000)
+        silent_s = min(self._now_s - primary.started_s, (core.now_ms - replica.heard_at_ms) / 1000)
         return REQUIRED if silent_s < min(DEADLINE_MAX_S, core.config.node_timeout_ms / 1000) else ""
+
+
+def _find_restarted_primary(winner: Copy) -> Copy | None:
+    """Return the primary that a replica has just replaced, if that is running and has not led since its start."""
+    failover = winner.data.cluster.core.stats.last_failover
+    for copy in winner.shard.members.values():
+        is_waiting = copy.is_loaded and not copy.has_been_replica and copy.data.cluster.core.leadership.is_recovering
+        if is_waiting and failover is not None and copy.data.cluster.my_id == failover.primary_id:
+            return copy
+    return None
 
 
 class SentinelRules(Rules):
