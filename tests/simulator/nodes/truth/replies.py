@@ -20,10 +20,12 @@ class Replies:
 
     Attributes:
         losses: Tells the checker of the clients' histories which operations may have had no effect.
+        torn_slots: Those in which a loss has hit a key-by-key migration, so that keys may be "from different moments".
     """
 
     def __init__(self, world: World, copies: dict[object, Copy]) -> None:
         self.losses: list[LossWindow] = []
+        self.torn_slots: set[int] = set()
         self._world = world
         self._copies = copies
         self._slots_with_lost_moves: set[int] = set()
@@ -119,6 +121,7 @@ class Replies:
         migrating = {slot for node in primaries for slot in node.core.slot_map.migrating}
         for slot in sorted(self._slots_with_lost_moves & importing - migrating):
             self._add_window((slot, slot), 0, self._world.nodes)
+        self.torn_slots |= self._slots_with_lost_moves & (importing | migrating)
         self._slots_with_lost_moves.clear()
 
     def _add_window(self, slots: tuple[int, int], start_s: float, nodes: list[Node]) -> None:
