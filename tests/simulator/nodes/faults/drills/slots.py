@@ -35,8 +35,19 @@ def _has_fast_shards(settings: Settings) -> bool:
     return settings.shards > 1 and not settings.is_slow
 
 
+def _wait_for_votes(run: Injection) -> None:
+    """Just after an election, even an abandoned one, a node asks the operator to move slots later."""
+    cores = [node.core for node in run.world.data_nodes if node.is_ready]
+
+    def is_calm() -> bool:
+        return all(core.now_ms - each.contested_at_ms > VOTE_HOLD_MS for core in cores for each in core.nodes.values())
+
+    require(run, is_calm, "a vote goes on", with_load=False)
+
+
 def choose_move(run: Injection) -> tuple[Node, Node, int]:
     """Choose among the primaries with slots, because an empty one may lack the replicas to be a target."""
+    _wait_for_votes(run)
     return plan_move(run, [primary for primary, *_ in list_shards(run, count_min=2)])
 
 
@@ -78,8 +89,8 @@ def _delay_handoffs(run: Injection) -> AbstractContextManager[None]:
 
 
 def _move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
-    """Just after an election, a node rejects CLUSTER SETSLOT NODE and asks the operator to try again later."""
-    require(run, lambda: target.core.now_ms - target.core.myself.contested_at_ms > VOTE_HOLD_MS, "a vote goes on")
+    _wait_for_votes(run)
+    run.load.burst()
     move_keys(run, source, target, slot)
 
 
