@@ -15,6 +15,7 @@ class Version:
 
     Attributes:
         depth: Its distance from the root, which is empty.
+        offset: Its writer's replication offset just after it, if it is a client's write. Otherwise 0.
         is_write: Whether a client's write has made the change, unlike expiry or a read that caches its result.
         is_move: Whether a migration has made the change, so that the keys are older than the version.
         is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.
@@ -27,6 +28,7 @@ class Version:
     depth: int = 0
     time_s: float = 0
     writer: str = ""
+    offset: int = 0
     is_write: bool = False
     is_move: bool = False
     is_acknowledged: bool = False

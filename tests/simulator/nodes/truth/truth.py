@@ -145,6 +145,8 @@ class Truth:
             found: Candidates = [ROOT]  # It has loaded nothing, although a later version may have no keys either.
         elif copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys as it starts.
             found = self._versions.find_before_expiry(copy.content, or_eviction=copy.has_lacked_memory)
+            if self._world.sentinels and (offset := copy.data.journal.offset):  # A content can recur after the file.
+                found = [each for each in found if not each.parent or each.parent.offset <= offset] or found
         else:
             found = self._versions.find(copy.content, previous)
         if found:
@@ -174,6 +176,7 @@ class Truth:
         shard, parent = copy.shard, copy.settle()
         version = self._versions.add(parent, copy.content, time_s=self._scheduler.now_s, writer=copy.node.name)
         copy.candidates, version.is_write = [version], command is not None and command.is_write
+        version.offset = copy.data.journal.offset if version.is_write else 0
         if shard.leader is copy and shard.history.head is parent:
             shard.history.move_to(version)
         self._keys.on_version(copy, version, command)
