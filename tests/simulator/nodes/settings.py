@@ -94,7 +94,7 @@ _SMALL_LIMITS = {
     "storage.types.rewrite.ELEMENTS_MAX": 4,
 }
 """Constants of node/ that a seed may lower, so that little data takes the paths of much (FoundationDB: knobs)."""
-_THROUGHPUT_LIMITS = ("incoming.READ_BYTES", "WINDOW_BYTES", "STREAM_OUTPUT_HIGH_BYTES")
+_THROUGHPUT_LIMITS = ("incoming.READ_BYTES", "WINDOW_BYTES", "HANDOFF_BACKLOG_BYTES", "STREAM_OUTPUT_HIGH_BYTES")
 """Slow seeds do not lower these. A link that carries 100 bytes per fsync or round trip would never catch up."""
 
 
