@@ -119,9 +119,11 @@ def test_manual_failover_counts_as_automatic_if_the_primary_dies_first() -> None
     (start,) = bench.sent(Kind.MF_START)
     bench.receive(2, Kind.MF_OFFSET, start.message.body[0], bench.replication.current_offset + 1, 1)
     bench.effects()
+    manual = bench.core.stats.last_election
     bench.core.merger.mark_failed(bench.core.nodes["2" * 40], origin=True)
+    bench.effects()
     election = bench.core.stats.last_election
-    assert election is not None
+    assert manual is not None and election is not None and election.epoch > manual.epoch
     bench.receive(3, Kind.AUTH_ACK, election.epoch)
     assert of_type(bench.effects(), BecomePrimary)
     failover = bench.core.stats.last_failover

@@ -212,7 +212,7 @@ class Truth:
         link = copy.data.replication.link
         if link is not copy.link or (link and link.conflict):
             copy.chosen_link = link
-        elif link is None:  # "To keep its data instead, run REPLICAOF NO ONE."
+        elif link is None:  # "`REPLICAOF NO ONE` on the primary" chooses its data.
             copy.is_chosen = True
             if copy.shard.leader is copy:
                 self.rules.on_forced(copy.node)
