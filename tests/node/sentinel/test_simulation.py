@@ -9,6 +9,7 @@ from math import inf
 
 import pytest
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
+from pyredis_cluster.node.replication.lineage import Conflict
 from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 from pyredis_cluster.node.sentinel.core.messages import Address, Hello
 from pyredis_cluster.node.sentinel.core.signatures import sign
@@ -289,6 +290,16 @@ def test_empty_primary_does_not_erase_a_replica_that_may_not_lead(world: World) 
     assert replicated <= read_writes(group.wait_until_stable())
 
 
+def keep_diverged_replica(group: Group, primary: Node) -> None:
+    """Choose a replica's data as the guide says. A primary that has loaded writes of its own does not yield."""
+    group.sleep(10)
+    links = {server: server.data.replication.link for server in group.servers}
+    if diverged := [server for server, link in links.items() if link and link.conflict is Conflict.DIVERGED]:
+        best = max(diverged, key=lambda server: server.data.replication.offset)
+        best.call("REPLICAOF", "NO", "ONE")
+        primary.call("REPLICAOF", best.address.host, best.address.port)
+
+
 @with_seeds(0, 6, 100)
 @simulated_group(sentinels=1, quorum=1, persistence="always")
 def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: World, seed: int) -> None:
@@ -303,7 +314,9 @@ def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: Wor
     for server in group.servers:
         kill(server)
         config_of(server)[:] = configs[server]
-    for server in group.rng.sample(group.servers, 2):
+    replaced = group.rng.sample(group.servers, 2)
+    has_lost_data, was_killed = primary in replaced, False
+    for server in replaced:
         is_old = server is not primary and group.rng.random() < 0.5
         server.machine.disk.root.change({"data": old[server] if is_old else Directory()})
     group.restart(group.sentinels[0])
@@ -312,7 +325,10 @@ def test_good_copy_survives_a_blackout_whichever_server_returns_first(world: Wor
         group.sleep(group.rng.choice([0, 1, 8]))
         if primary.is_running and group.rng.random() < 0.3:
             kill(primary)
+            was_killed = True
     primary.start()
+    if has_lost_data and was_killed:
+        keep_diverged_replica(group, primary)
     assert replicated <= read_writes(group.wait_until_stable())
 
 
