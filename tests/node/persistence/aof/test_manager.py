@@ -636,8 +636,8 @@ def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.Mo
 def test_always_serves_no_data_until_the_file_is_rebuilt_after_a_full_sync(start: Start, policy: str) -> None:
     node = start(appendfsync=policy)
     node.server.append_only.data_replaced()
-    for command in b"SET a 1", b"GET a", b"DBSIZE":
-        assert node.run(*command.split()).startswith(b"-TRYAGAIN") == (policy == "always")
+    for command, reply in (b"SET a 1", b"+OK"), (b"GET b", b"$-1"), (b"DBSIZE", b":1"):
+        assert node.run(*command.split()).startswith(b"-TRYAGAIN" if policy == "always" else reply)
     assert node.run(b"PUBLISH", b"news", b"1") == b":0\r\n"
     node.server.persistence.child.wait()
     assert write(node, "SET", "a", "2") == b"OK"
