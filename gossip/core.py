@@ -102,7 +102,7 @@ class ClusterCore:
         has_restarted = saved is not None and len(saved.records) != 1
 
         self.durability = registry = Registry(config, replication, view, outbox, saved, self._on_mode_changed)
-        self.records = records = Records(clock, view, outbox, registry)
+        self.records = records = Records(clock, view, outbox, registry, has_restarted=has_restarted)
         self.detector = detector = Detector(config, rng, clock, view, outbox, records)
         if saved is not None:
             self._restore(saved)
@@ -453,6 +453,7 @@ class ClusterCore:
 
     def confirm(self) -> None:
         """Trust the local view again, and vote."""
+        self.records.on_confirmed()
         self.voter.on_confirmed()
         self.health.on_confirmed()
 

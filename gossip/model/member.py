@@ -48,6 +48,7 @@ STOPPED: Final = 16
 VERSION_EPOCH_SHIFT: Final = 28
 VERSION_EPOCH_MAX: Final = 1 << 32
 VERSION_MAJOR_STEP: Final = 1 << 10
+VERSION_UNCONFIRMED_STEP: Final = 1 << 5
 
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 """The exceptions that msgpack raises for invalid input."""

@@ -11,6 +11,7 @@ from ..model.member import (
     COUNTER_STEP_MAX,
     NO_CATALOG,
     VERSION_MAJOR_STEP,
+    VERSION_UNCONFIRMED_STEP,
     ClusterNode,
     NodeRecord,
     check_step,
@@ -28,13 +29,17 @@ from .registry import Registry
 class Records:
     """Keeps the indexes, the digest and the slot map in step with the records."""
 
-    def __init__(self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry) -> None:
+    def __init__(
+        self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry, *, has_restarted: bool
+    ) -> None:
         self._clock = clock
         self._view = view
         self._outbox = outbox
         self._registry = registry
         self._myself = view.myself
         self._slot_map = view.slot_map
+        self._loaded_version = self._myself.record.version if has_restarted else None
+        """The version that this process started with, until a majority confirms that no later one exists."""
         self._history = SlotChanges(self._myself.record)
         self._myself.delta = self._history.delta(self._myself.record)
 
@@ -83,8 +88,11 @@ class Records:
 
     def change_self(self, **fields: Any) -> int:
         """Update, save and announce this node's record, and return the slots whose owner changed."""
+        # 1. A releases a slot, and B adds it. 2. A restarts from an older nodes.conf, and loses its other slots to its
+        # successor. 3. If that change overtook the release, A would take the slot back, and delete B's keys.
+        major_step = VERSION_MAJOR_STEP if self._loaded_version is None else VERSION_UNCONFIRMED_STEP
         is_major = "slots" in fields or "final_position" in fields
-        version = self._myself.record.version + (VERSION_MAJOR_STEP if is_major else 1)
+        version = self._myself.record.version + (major_step if is_major else 1)
         fields["version"] = max(fields.get("version", version), first_version(fields.get("config_epoch", 0)))
         given_up = self._myself.record.slots & ~fields.get("slots", self._myself.record.slots)
         # Epochs, roles and slots must survive a power cut. Otherwise the node could serve a slot whose keys have moved
@@ -99,6 +107,13 @@ class Records:
         if changed or has_ended_migration:
             self._outbox.emit(SlotMapChanged())
         return changed
+
+    def on_confirmed(self) -> None:
+        """Make up for the major step that this process has put off since its start, if any."""
+        loaded, self._loaded_version = self._loaded_version, None
+        version = self._myself.record.version
+        if loaded is not None and VERSION_UNCONFIRMED_STEP <= version - loaded < VERSION_MAJOR_STEP:
+            self.change_self(version=version + VERSION_MAJOR_STEP)
 
     def observe_epoch(self, epoch: int) -> None:
         """Raise the current epoch towards that of a datagram."""

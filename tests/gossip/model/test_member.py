@@ -5,7 +5,9 @@ from __future__ import annotations
 from itertools import product
 
 import pytest
+from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import NodeRecord
+from pyredis_cluster.gossip.model.nodes_conf import load
 
 from tests.support.cores import Bench, record
 
@@ -46,6 +48,30 @@ def test_node_with_an_old_nodes_conf_resumes_its_later_claim(claim: dict[str, in
     assert earlier.myself.record.supersedes(restarted.myself.record)
     restarted.merge(earlier.myself.record)
     assert {name: getattr(restarted.myself.record, name) for name in claim} == claim
+
+
+def restart_from(nodes_conf: str) -> ClusterCore:
+    saved = load(nodes_conf)
+    return Bench(saved.records[saved.my_id], saved=saved).core
+
+
+@pytest.mark.parametrize("is_released_before_confirmation", [False, True])
+def test_old_nodes_conf_does_not_take_back_a_released_slot(is_released_before_confirmation: bool) -> None:
+    """Node 1 released slot 0, which node 2 has under a lower epoch. Node 3 has since won slot 1."""
+    nodes_conf = Bench(record(1, config_epoch=3, slots=0b11), record(2, config_epoch=2), record(3)).core.dump()
+    earlier = restart_from(nodes_conf)
+    if not is_released_before_confirmation:
+        earlier.confirm()
+    earlier.change_self(boot=7, slots=0b10)
+    earlier.confirm()
+
+    restarted = restart_from(nodes_conf)
+    restarted.change_self()
+    restarted.merge(record(2, version=9, config_epoch=2, slots=0b01))
+    restarted.merge(record(3, version=9, config_epoch=4, slots=0b10))
+    assert earlier.myself.record.supersedes(restarted.myself.record)
+    restarted.merge(earlier.myself.record)
+    assert restarted.slot_map.owners[0] is restarted.nodes["2" * 40]
 
 
 def test_conflicting_records_of_one_version_are_ordered() -> None:
