@@ -148,7 +148,7 @@ class ClusterCore:
         self.unsharded_databases = UnshardedDatabases(config, replication, view, outbox, saved)
         self.membership = Membership(
             config, rng, clock, view, outbox, registry, records, health, self.removals, self.merger,
-            self.replay_protection, self.unsharded_databases,
+            self.replay_protection, self.unsharded_databases, handoff,
         )  # fmt: skip
         self.rediscovery = Rediscovery(config, clock, view, outbox, records, detector, health)
         self._rumor_handler = RumorHandler(

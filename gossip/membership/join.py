@@ -20,6 +20,7 @@ from ..model.interfaces import Rng
 from ..model.member import LEARNER, Address, ClusterNode, NodeRecord, Removal, is_valid_host, unpack_record
 from ..model.messages import MEET_PADDED_BYTES, MEET_RECORD_MAX_BYTES, Kind, Message, RumorKind
 from ..model.view import ClusterView
+from ..ownership.slot_handoff import SlotHandoff
 from ..state.clock import Clock
 from ..state.outbox import Outbox
 from ..state.records import Records
@@ -35,6 +36,8 @@ SYNC_INTERVAL_MS = 400
 SYNC_INTERVAL_MAX_MS = 2000
 SYNC_PER_MEMBER_MS = 10
 """A sync takes O(members) time, so a large cluster has them less often."""
+HANDOFF_SYNC_INTERVAL_MS = 50
+"""Writes are paused during a handoff, and a claim of fragmented slots may arrive only with a sync."""
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""
 _INVITER_VIEW = Struct("!20s60pQQ?")
@@ -69,7 +72,7 @@ class Membership:
     def __init__(
         self, config: ClusterConfig, rng: Rng, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry,
         records: Records, health: Health, removals: Removals, merger: Merger,
-        replay_protection: ReplayProtection, unsharded_databases: UnshardedDatabases,
+        replay_protection: ReplayProtection, unsharded_databases: UnshardedDatabases, handoff: SlotHandoff,
     ) -> None:  # fmt: skip
         self._config = config
         self._rng = rng
@@ -83,13 +86,14 @@ class Membership:
         self._merger = merger
         self._replay_protection = replay_protection
         self._unsharded_databases = unsharded_databases
+        self._handoff = handoff
         self._myself = view.myself
         self._slot_map = view.slot_map
         self._handshakes: dict[Address, _Handshake] = {}
         self._rejected_nonce: int | None = None
         self._invitation: _Invitation | None = None
         self._mismatches = 0
-        self._next_sync_at_ms = clock.now_ms
+        self._next_sync_at_ms = self._next_handoff_sync_at_ms = clock.now_ms
 
     def deadline_ms(self) -> float:
         if not self._handshakes:
@@ -336,8 +340,10 @@ class Membership:
         return False
 
     def schedule_sync(self, node: ClusterNode) -> None:
-        if self._clock.now_ms < self._next_sync_at_ms:
+        due_ms = self._next_handoff_sync_at_ms if self._handoff.is_in_progress() else self._next_sync_at_ms
+        if self._clock.now_ms < due_ms:
             return
+        self._next_handoff_sync_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(HANDOFF_SYNC_INTERVAL_MS)
         wait_ms = self._clock.retry_delay_ms(max(SYNC_INTERVAL_MS, SYNC_PER_MEMBER_MS * len(self._view.nodes)))
         self._next_sync_at_ms = self._clock.now_ms + min(wait_ms, SYNC_INTERVAL_MAX_MS) * (
             0.75 + self._rng.random() / 2

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.membership.join import HANDOFF_SYNC_INTERVAL_MS
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
-from pyredis_cluster.gossip.model.effects import SlotMapChanged
+from pyredis_cluster.gossip.model.effects import SlotMapChanged, Sync
 from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.member import LEARNER
-from pyredis_cluster.gossip.model.messages import Kind
+from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.gossip.model.nodes_conf import SavedState
 from pyredis_cluster.gossip.ownership.voting import VOTE_HOLD_MS
 
@@ -35,6 +36,17 @@ def test_claimed_slots_are_not_served_until_released(target: Bench) -> None:
     target.core.merge(RELEASED)
     assert target.core.slot_map.unreleased == 0
     assert of_type(target.effects(), SlotMapChanged)
+
+
+def test_oversized_record_is_fetched_sooner_during_a_handoff(target: Bench) -> None:
+    def count_syncs(after_ms: float) -> int:
+        target.now_ms += after_ms
+        target.receive(2, Kind.GOSSIP, rumors=((int(RumorKind.NOTICE), bytes.fromhex(SOURCE.id), 99),))
+        return len(of_type(target.effects(), Sync))
+
+    assert [count_syncs(0), count_syncs(1), count_syncs(HANDOFF_SYNC_INTERVAL_MS)] == [1, 0, 1]
+    target.core.merge(RELEASED)
+    assert count_syncs(HANDOFF_SYNC_INTERVAL_MS) == 0
 
 
 def test_only_the_source_can_release_the_slots(target: Bench) -> None:
