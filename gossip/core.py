@@ -215,6 +215,8 @@ class ClusterCore:
             self.membership.on_meet(sender, message, source)
             return
         if kind == _CHALLENGE and sender is not None and self.detector.is_awaiting(sender, message.body[0]):
+            if sender.boot == message.boot:
+                self.replay_protection.check_fresh(sender, message.sequence)
             self.health.on_disowned(sender)
             return
         if sender is not None and sender.boot == message.boot:

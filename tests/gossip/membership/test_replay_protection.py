@@ -240,3 +240,15 @@ def test_busy_notice_signed_in_advance_is_accepted_once() -> None:
     for replayed in (older, newer):
         with pytest.raises(Dropped, match="replayed"):
             second.core.receive(replayed, address(1), second.now_ms)
+
+
+def test_notice_of_removal_counts_once() -> None:
+    bench = Bench(record(1, slots=1, config_epoch=1), record(2))
+    bench.core.detector.probe(bench.core.nodes[B])
+    (ping,) = bench.sent(Kind.PING)
+    bench.receive(2, Kind.CHALLENGE, ping.message.body[0], True)
+    bench.effects()
+    assert bench.core.health.is_isolated
+    bench.sequence -= 1
+    with pytest.raises(Dropped, match="replayed"):
+        bench.receive(2, Kind.CHALLENGE, ping.message.body[0], True)
