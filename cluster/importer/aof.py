@@ -19,6 +19,7 @@ from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
+from pyredis_cluster.node.persistence.aof.writer import REPLICA_MARK
 from pyredis_cluster.node.persistence.rdb.writer import CLUSTER_ID_AUX, CLUSTER_NAME_AUX, write_snapshot
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.server.data_node import DataNode
@@ -48,6 +49,8 @@ class Cutoff:
         first_s: The earliest time to which the AOF can be replayed, or None if it records no times.
         last_s: The last time that it records.
         flushes: A description of each of the latest FLUSHALL and FLUSHDB commands.
+        is_reached: Whether the AOF goes on after the cutoff.
+        was_replica: Whether a replica wrote the first entries after the cutoff, so that they may be older than it.
     """
 
     def __init__(self, until_s: int | None) -> None:
@@ -55,7 +58,8 @@ class Cutoff:
         self.last_s = 0
         self.flushes: deque[str] = deque(maxlen=FLUSHES_SHOWN)
         self._until_s = until_s
-        self._is_reached = False
+        self.is_reached = self.was_replica = False
+        self._is_first_second_after = False
         self._has_untimed_commands = False
         self._transaction: list[list[bytes]] | None = None
 
@@ -67,16 +71,17 @@ class Cutoff:
             if name.startswith(b"#"):
                 if found := _TIMESTAMP.fullmatch(name):
                     self._advance(int(found[1]))
+                self.was_replica |= name == REPLICA_MARK and self._is_first_second_after
             elif name == b"MULTI":
                 self._transaction = []
                 selected.append(args)
             elif name == b"EXEC":
-                selected += [args] if self._is_reached else [*(self._transaction or ()), args]
+                selected += [args] if self.is_reached else [*(self._transaction or ()), args]
                 self._transaction = None
             else:
                 self._observe(name)
                 # A flush journals the deletion of the indexes before itself.
-                if not self._is_reached and not (self.last_s == self._until_s and _only_deletes_metadata(args)):
+                if not self.is_reached and not (self.last_s == self._until_s and _only_deletes_metadata(args)):
                     (selected if self._transaction is None else self._transaction).append(args)
         return selected
 
@@ -87,14 +92,15 @@ class Cutoff:
 
     def _advance(self, unix_s: int) -> None:
         self.first_s, self.last_s = self.first_s or unix_s, max(self.last_s, unix_s)
-        self._is_reached |= self._until_s is not None and unix_s > self._until_s
+        self._is_first_second_after = not self.is_reached and self._until_s is not None and unix_s > self._until_s
+        self.is_reached |= self._is_first_second_after
 
     def _observe(self, name: bytes) -> None:
         if self.first_s is None:
             self._has_untimed_commands |= name != b"SELECT"  # A replica starts each file with that.
         elif name in (b"FLUSHALL", b"FLUSHDB"):
             self.flushes.append(f"{name.decode()} at {format_time(self.last_s)}")
-            self._is_reached |= self.last_s == self._until_s
+            self.is_reached |= self.last_s == self._until_s
 
     def describe(self) -> str:
         if self.first_s is None:
@@ -132,7 +138,7 @@ def replay_directories(
 
     Raises:
         OperatorError: If an AOF cannot be loaded, `until_s` is out of reach, or two of the AOFs overlap.
-        LossRefused: If the directory of a shard is missing.
+        LossRefused: If the directory of a shard is missing, or may lack writes from before `until_s`.
     """
     shards, snapshots = [], []
     for directory in directories:
@@ -149,7 +155,28 @@ def replay_directories(
     for first, second in combinations(shards, 2):
         _reject_overlap(first, second)
     require_allowed(_find_missing_shards(shards, until_s), allowed)
+    if until_s is not None:
+        require_allowed(_find_outdated_copies(shards, until_s), allowed)
     return snapshots
+
+
+def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Loss]:
+    """Find the AOFs of nodes that were not primaries at that time. They would revert keys to earlier values."""
+    remedy = "Name the node that was its shard's primary at that time"
+    saved = [_read_saved_nodes(shard.directory) for shard in shards]
+    records = [record for _, state in saved for record in state.records.values()]
+    for shard, (views, _) in zip(shards, saved, strict=True):
+        # An AOF that ends early is from an idle shard, or from a node that was down.
+        has_ended = not shard.cutoff.is_reached
+        is_replica = any("myself" in view.flags and view.primary_id for view in views)
+        if shard.cutoff.was_replica or (has_ended and is_replica):
+            problem = f"{shard.directory} was a replica, so it may lack writes from before {format_time(until_s)}"
+            yield Loss(Risk.DATA, problem, remedy)
+        elif has_ended and any(
+            each.shard_id == shard.shard_id and each.config_epoch > shard.config_epoch for each in records
+        ):
+            problem = f"{shard.directory} ends before {format_time(until_s)}, and its shard has gone on without it"
+            yield Loss(Risk.DATA, problem, remedy)
 
 
 def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Iterator[Loss]:
@@ -159,7 +186,7 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
     named_ids: set[str] = set()
     former_ids: set[str] = set()
     for shard in shards:
-        views, removed_ids = _read_saved_nodes(shard.directory)
+        views, state = _read_saved_nodes(shard.directory)
         named_ids.update(view.node_id for view in views if "myself" in view.flags)
         if shard.shard_id and not views:
             problem = f"{shard.directory} is from a cluster, but has no nodes.conf to show whether a shard is missing"
@@ -170,7 +197,7 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
             if view.node_id == primary_id:
                 covered.update(view.slots)
                 if until_s is not None and view.config_epoch > shard.config_epoch:  # Taking slots raises that epoch.
-                    former_ids.update(removed_ids)
+                    former_ids.update(each.node_id for each in state.removals)
     if missing := owners.keys() - covered:
         names = ", ".join(sorted({owners[slot] for slot in missing}))
         problem = f"no directory has the {counted(len(missing), 'slot')} of {names}, so keys would be missing"
@@ -192,16 +219,19 @@ def _read_identity(directory: Path, base_aux: Mapping[bytes, bytes]) -> dict[byt
     return {field: base_aux.get(field, b"") for field in (CLUSTER_ID_AUX, CLUSTER_NAME_AUX)}
 
 
-def _read_saved_nodes(directory: Path) -> tuple[list[NodeView], list[str]]:
-    """Return the members and the removed IDs in the nodes.conf beside an AOF's directory, if there is exactly one."""
+def _read_saved_nodes(directory: Path) -> tuple[list[NodeView], nodes_conf.SavedState]:
+    """Return the members in the nodes.conf beside an AOF's directory, if there is exactly one, and its whole state.
+
+    The state is empty for a file of Redis.
+    """
+    empty = nodes_conf.SavedState("", {})
     found = []
     for path in _find_node_directory(directory).glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
         with suppress(OSError, ValueError, OperatorError, CorruptedConfig, NewerConfig):
             text = path.read_text()
             if views := parse_cluster_nodes(text.rpartition("\nvars ")[0]):
-                removals = nodes_conf.load(text).removals if " removals " in text else []
-                found.append((views, [each.node_id for each in removals]))
-    return found[0] if len(found) == 1 else ([], [])
+                found.append((views, nodes_conf.load(text) if " versions " in text else empty))
+    return found[0] if len(found) == 1 else ([], empty)
 
 
 def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:

@@ -28,6 +28,8 @@ WRITE_MAX_BYTES: Final = 1 << 20
 
 HISTORY_MARK: Final = b"#HISTORY:"
 """Starts our annotation with the journal offset and the replication ID."""
+REPLICA_MARK: Final = b"#REPLICA"
+"""Follows a replica's timestamp. That is the time at which it received the writes, which may be much older."""
 
 _BLOCK: Final = Struct("QH")
 """The journal offset at the end of a block, and the size of its prefix."""
@@ -74,15 +76,17 @@ class AofWriter:
         """Append the journal data after `offset`, as one block. O(bytes)."""
         start, end, history = self.offset, self._journal.offset, self._replication.history()
         self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
-        prefix = b"" if self.size else self._header
+        prefix, timestamp = b"" if self.size else self._header, self._take_timestamp()
+        if timestamp and self._context.state.is_replica:
+            prefix += REPLICA_MARK + b"\r\n"
         if history != self._history:
             prefix += encode_history(start, history)
         if 0 < end - start <= WRITE_MAX_BYTES:
             data = self._read(start, end)
-            prefix = self._annotate([prefix + data]) + prefix
+            prefix = self._annotate(timestamp, [prefix + data]) + prefix
             self._append([prefix + data])
         else:  # Read it twice rather than copy it as a whole.
-            prefix = self._annotate(self._read_block(prefix, start, end)) + prefix
+            prefix = self._annotate(timestamp, self._read_block(prefix, start, end)) + prefix
             self._append(self._read_block(prefix, start, end))
         self.offset, self._history = end, history
         self._unsynced_blocks += _BLOCK.pack(end, len(prefix)) + prefix
@@ -101,17 +105,19 @@ class AofWriter:
         if self.offset == self._journal.offset and self._replication.history() != self._history:
             self.write()
 
-    def _annotate(self, chunks: Iterable[bytes]) -> bytes:
-        """Return the lines that precede a block: one timestamp per second, and its checksum, as configured."""
-        config, lines = self._context.config, b""
-        if config.aof_timestamp_enabled:
-            before, self._timestamp = self._timestamp, self._context.clock.real_unix_ms // 1000
-            if self._timestamp > before:
-                lines = b"#TS:%d\r\n" % self._timestamp
-        if config.aof_checksum:
-            offset = self.size + len(lines)
-            lines += encode_header(chunks, offset, offset - self.synced_size)
-        return lines
+    def _take_timestamp(self) -> bytes:
+        """Return a timestamp annotation once per second, if configured."""
+        if not self._context.config.aof_timestamp_enabled:
+            return b""
+        before, self._timestamp = self._timestamp, self._context.clock.real_unix_ms // 1000
+        return b"#TS:%d\r\n" % self._timestamp if self._timestamp > before else b""
+
+    def _annotate(self, timestamp: bytes, chunks: Iterable[bytes]) -> bytes:
+        """Return the lines that precede a block: its timestamp and, if configured, its checksum."""
+        if not self._context.config.aof_checksum:
+            return timestamp
+        offset = self.size + len(timestamp)
+        return timestamp + encode_header(chunks, offset, offset - self.synced_size)
 
     def _append(self, chunks: Iterable[bytes]) -> None:
         try:

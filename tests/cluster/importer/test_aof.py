@@ -101,6 +101,7 @@ def test_replay_ends_with_the_last_whole_transaction_before_the_cutoff(
         (["SET a 1, #TS:101, SET b 1"], "does not reach back"),
         (["#TS:90, SET a 1", "#TS:99, SET b 1"], "after the last recorded time"),
         (["#TS:100, SET {a}1 1", "#TS:100, SET {a}2 1"], "both have keys in slot 15495"),
+        (["#TS:90, SET a 1, #TS:101, #REPLICA, SET a 2, #TS:102, SET a 3"], "was a replica"),
         (["#TS:100, NONSENSE"], "Unknown command 'NONSENSE'"),
     ],
 )
@@ -197,7 +198,60 @@ def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: 
     (replica / "nodes-5.conf").write_text(nodes.format("", "myself,"))
     with pytest.raises(OperatorError, match="10 slots of h:1"):
         replay(100, primary)
-    assert replay(100, primary, replica).keys() == {b"b", b"c"}
+    assert replay(None, primary, replica).keys() == {b"b", b"c"}
+    with pytest.raises(OperatorError, match="was a replica"):
+        replay(100, primary, replica)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize(
+    "text",
+    [
+        "#TS:90, #REPLICA, SET a 1, #TS:101, SET a 2, #TS:102, #REPLICA, SET a 3",
+        "#TS:100, #REPLICA, SET a 1, FLUSHALL, #TS:101, #REPLICA, SET a 2",
+    ],
+    ids=["primary at that time", "replica with the flush"],
+)
+def test_time_as_a_replica_does_not_matter_if_no_write_can_be_late(tmp_path: Path, text: str) -> None:
+    assert replay(100, write_aof(tmp_path / "aof", text)).keys() == {b"a"}
+
+
+@pytest.mark.usefixtures("starts_processes")
+def test_only_the_primary_of_that_time_is_replayed_without_a_flag(target: LocalCluster, tmp_path: Path) -> None:
+    with LocalCluster(2, 1, settings={"appendonly": "yes", "appendfsync": "no"}) as cluster:
+        first, other = cluster.primary_for("b"), cluster.primary_for("a")
+        [second] = cluster.replicas_of(first)
+        first_dir, second_dir, other_dir = (
+            each.call("CONFIG", "GET", "dir")[1].decode() for each in (first, second, other)
+        )
+
+        def describe_refusal(directory: str | Path, until_s: int) -> str:
+            return command("import", target, directory, other_dir, "--until", until_s, exit_code=1)
+
+        first.call("SET", "b", "old")
+        wait_until(lambda: first.call("WAIT", 1, 100), "the replica has the key")
+        wait_until(lambda: b"aof_rewrite_in_progress:0" in second.call("INFO"), "the replica has an AOF")
+        pass_second()
+        second.kill()
+        first.call("SET", "b", "new")
+        until_s = pass_second()
+        first.call("DEL", "b")
+        other.call("SET", "a", 1)
+        assert "was a replica" in describe_refusal(second_dir, until_s)
+
+        first_copy = shutil.copytree(first_dir, tmp_path / "first")
+        second.restart()
+        cluster.failover("b")
+        assert "was a replica" in describe_refusal(second_dir, until_s)
+
+        later_s = pass_second()
+        other.call("SET", "a", 2)
+        other.call("CLUSTER", "SAVECONFIG")
+        assert "has gone on without it" in describe_refusal(first_copy, later_s)
+        assert not contents(*ports_of(target))
+
+        command("import", target, first_copy, other_dir, "--until", until_s)
+        assert target.primary_for("b").call("GET", "b") == b"new"
 
 
 def test_shard_that_was_removed_since_is_missed(cluster: LocalCluster, target: LocalCluster) -> None:
