@@ -12,7 +12,7 @@ from pathlib import Path
 from .._util.invocation import format_command
 from ..errors import LaunchError
 from . import registry
-from .directory import DEFAULT_DIRECTORY, DESCRIPTION_NAME
+from .directory import CONFIG_NAME, DEFAULT_DIRECTORY, DESCRIPTION_NAME
 from .launcher import LaunchedCluster, LaunchedNode, NodeCommand
 
 _SUGGESTED_CLUSTERS_MAX = 3
@@ -74,14 +74,19 @@ def _find_project_directory() -> Path | None:
     """Return the default directory of the working directory, or else of the nearest parent that has a cluster.
 
     A parent's cluster must belong to this user. Anyone can put one in /tmp, and `start` would run its modules.
+    The search ends at a cluster that has lost its description, so that a command meant for it reaches no other.
     """
-    if (DEFAULT_DIRECTORY / DESCRIPTION_NAME).exists():
+    if _has_cluster(DEFAULT_DIRECTORY):
         return DEFAULT_DIRECTORY
     with suppress(OSError):
         for directory in (parent / DEFAULT_DIRECTORY for parent in Path.cwd().parents):
-            if os.path.exists(directory / DESCRIPTION_NAME) and directory.lstat().st_uid == os.geteuid():
+            if _has_cluster(directory) and directory.lstat().st_uid == os.geteuid():
                 return directory
     return None
+
+
+def _has_cluster(directory: Path) -> bool:
+    return os.path.exists(directory / DESCRIPTION_NAME) or any(directory.glob(f"*/{CONFIG_NAME}"))
 
 
 def _load_and_register(directory: Path, command: NodeCommand | None) -> LaunchedCluster:

@@ -91,6 +91,9 @@ def test_cluster_is_found_from_a_subfolder_but_not_destroyed(monkeypatch: pytest
         with monkeypatch.context() as another_user:
             another_user.setattr("os.geteuid", lambda: -1)
             assert "no cluster in this directory" in run("status").output
+        (node := Path(".pyredis-cluster/7000")).mkdir(parents=True)
+        (node / "redis.conf").touch()
+        assert "there is no cluster in" in run("call", "flushall").output
         succeed(*suggested(refused, "destroy"))
 
 
