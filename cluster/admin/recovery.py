@@ -102,7 +102,8 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
     override = " --allow-data-loss" * topology.is_sync
     if not shard:
         return (
-            "Start one of its nodes, or give up their keys with `fix --with-unreachable-primaries --allow-data-loss`."
+            "Start its nodes, the replicas first. If they are gone for good, give up their keys with "
+            "`fix --with-unreachable-primaries --allow-data-loss`."
         )
     best = find_best_copy(shard)
     if best is None:

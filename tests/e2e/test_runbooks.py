@@ -67,7 +67,7 @@ class Outage:
         """Run a documented command. Repeat `check`, as an operator would while the nodes react."""
         command, _, comment = self._folder.with_ports(line).replace(DOCUMENTED_TIME, self._flush_time).partition("  # ")
         program, *args = command.split()
-        if program != "pyredis-cluster":
+        if program != "pyredis-cluster" or re.search(r"[|$]", command):
             subprocess.run(["bash", "-c", command], check=True)
             return
         patterns = [re.escape(each).replace(r"\.\.\.", ".*") for each in self._folder.with_ports(expected).splitlines()]
@@ -113,6 +113,13 @@ def replace_disks(outage: Outage, *ports: int) -> None:
         outage.locate(port).mkdir()
 
 
+def lose_named_administrator(outage: Outage) -> None:
+    Path("lost.acl").write_text("user default on nopass ~* &* +@all\nuser admin on >forgotten ~* &* +@all\n")
+    outage.run("acl apply lost.acl", "config set masteruser admin masterauth forgotten")
+    users = "user default on nopass ~* +@read +@write +@connection\nuser admin on >forgotten ~* &* +@all\n"
+    succeed("call", "--user", "admin", "--password", "forgotten", "catalog", "set", "users", users)
+
+
 def run_lines(*lines: str) -> Callable[[Outage], None]:
     return lambda outage: outage.run(*lines)
 
@@ -135,6 +142,7 @@ FAULTS: dict[str, tuple[str, Callable[[Outage], None]]] = {
     "A primary has too few replicas": (f"{SYNC} --set min-sync-replicas=1", run_lines("kill 7003")),
     "If a local cluster remembers the password": ("", run_lines("config set requirepass forgotten")),
     "Set a new password": ("", run_lines("call catalog set requirepass forgotten")),
+    "Add an administrator": ("", lose_named_administrator),
     "Replay the AOFs": ("", run_lines("call flushall")),
     "Restore a backup": ("", run_lines("backup backups/today", "call flushall")),
 }
@@ -158,11 +166,17 @@ def test_every_section_with_commands_has_a_fault() -> None:
 @pytest.mark.requires("bash")
 @pytest.mark.usefixtures("in_empty_directory")
 @pytest.mark.parametrize(("heading", "options", "cause_fault"), CASES)
-def test_commands_repair_the_fault(heading: str, options: str, cause_fault: Callable[[Outage], None]) -> None:
+def test_commands_repair_the_fault(
+    heading: str, options: str, cause_fault: Callable[[Outage], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     cause_fault(outage := Outage(options))
     for block in blocks_for(Runner.RUNBOOK):
         if find_heading(block) == heading:
             outage.follow_block(block)
+    if cause_fault is lose_named_administrator:
+        succeed("call", "--user", "admin", "--password", "forgotten", "acl", "list")  # The other users are kept.
+        monkeypatch.setenv("PYREDIS_CLUSTER_USER", "rescue")
+        monkeypatch.setenv("PYREDIS_CLUSTER_PASSWORD", "NEW")
     if cause_fault is not fail_a_save:  # The disk still fails.
         outage.follow("pyredis-cluster check")
     assert all(node.alive for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes)
