@@ -196,7 +196,8 @@ class AppendOnlyFile:
             self.flush(force=True)
             if self.error is not None:
                 raise self.error
-            self._sync(self._writer)
+            if not self._writer.is_synced:
+                self._sync(self._writer)
             manifest = files.add_increment(files.manifest)
             entry = manifest.increments[-1]
             HOST.touch(files.path(entry))

@@ -72,6 +72,11 @@ class AofWriter:
         self.size = self.synced_size = HOST.stat(self._fd).st_size
         self.offset = self.synced_offset = self._journal.offset
 
+    @property
+    def is_synced(self) -> bool:
+        """Whether an fsync by this writer has covered the whole file. An earlier process may not have synced it."""
+        return self.synced_size == self.size == self._sync_target[0] and self.sync_job is None
+
     def write(self) -> None:
         """Append the journal data after `offset`, as one block. O(bytes)."""
         start, end, history = self.offset, self._journal.offset, self._replication.history()

@@ -26,6 +26,7 @@ from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.blocks import encode_header
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
+from pyredis_cluster.node.persistence.aof.writer import AofWriter
 from pyredis_cluster.node.server.info.info import section_fields
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 
@@ -576,6 +577,20 @@ def test_timestamp_precedes_the_first_command_of_each_second(start: Start) -> No
     assert data.count(b"#TS:") == 2
     assert data.endswith(b"#TS:%d\r\n" % seconds + encode_command([b"SET", b"a", b"3"]))
     assert start().ask("GET", "a") == b"3"
+
+
+@pytest.mark.parametrize(("has_restarted", "expected"), [(False, 0), (True, 1)])
+def test_rewrite_syncs_the_last_file_unless_this_process_has(
+    start: Start, monkeypatch: pytest.MonkeyPatch, has_restarted: bool, expected: int
+) -> None:
+    node = start(appendfsync="always")
+    write(node, "SET", "a", "1")
+    if has_restarted:
+        node = start(appendfsync="always")
+    syncs: list[object] = []
+    monkeypatch.setattr(AofWriter, "sync", lambda writer: syncs.append(writer))
+    node.server.append_only.next_file()
+    assert len(syncs) == expected
 
 
 def test_waitaof_waits_for_the_fsync(start: Start) -> None:
