@@ -173,7 +173,11 @@ class PrimaryLink(Owner):
     def on_sentinels_order(self, *, was_primary: bool) -> None:
         """Give up the writes of a stray primary, but no others: Sentinel may not know that its own has restarted."""
         # 1. A stops. 2. B is promoted by hand, and takes a write. 3. A returns. B's write is not later data.
-        is_stray = was_primary or has_cause(self._replication.lineage.branches[-1:], Cause.MANUAL)
+        replication = self._replication
+        last = replication.lineage.branches[-1:]
+        # A branch that came from Sentinel's own primary is no stray's, even if an operator has chosen that primary.
+        is_primarys = replication.branch_source == (last, (self.host, self.port))
+        is_stray = was_primary or (has_cause(last, Cause.MANUAL) and not is_primarys)
         if self._order is not _Order.OPERATOR:
             self._order = _Order.SENTINEL_TO_STRAY if is_stray else _Order.SENTINEL
 
@@ -417,6 +421,8 @@ class PrimaryLink(Owner):
         self.state = _TRANSITIONS.move(self.state, LinkState.CONNECTED)
         self._order, self._refusal = _Order.NONE, None
         self._replication.has_synced = True
+        if (last := self._replication.lineage.branches[-1:]) != self._replication.branch_source[0]:
+            self._replication.branch_source = last, (self.host, self.port)
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
         self.client.created_ns = HOST.monotonic_ns()
         self._replication.clients[self.client.id] = self.client

@@ -519,6 +519,25 @@ def test_demoted_stray_keeps_what_it_has_copied_since_the_primarys_last_save(wor
     assert has_set_aside(stray, b"later")
 
 
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_chained_replica_keeps_the_writes_of_a_primary_that_an_operator_had_chosen(world: World) -> None:
+    primary, middle, chained = world.data_nodes
+    primary.call("SET", "saved", 1)
+    shut_down(primary)
+    start(world, primary)
+    primary.call("REPLICAOF", "NO", "ONE")
+    primary.call("SET", "later", 1)
+    settle(world)
+    follow(chained, middle)
+    wait_for(world, lambda: chained.data.replication.link_up)
+    middle.call("CONFIG", "SET", "replica-priority", 0)
+    kill(primary)
+    start(world, primary)
+    wait_for(world, lambda: (link := chained.data.replication.link) and link.port == primary.address.port)
+    world.scheduler.sleep(2)
+    assert chained.call("GET", "later") == b"1"
+
+
 @simulated(
     topology="sentinel", replicas=2, persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
 )
