@@ -179,6 +179,12 @@ class SharedUsers:
 
         If the nodes' own password changes, and the new one is given in plain text, `masterauth` follows it.
         """
+        if file and DEFAULT_USER not in file.lines and self._config.cluster_ignore_catalog_users:
+            # This node's own `default` would otherwise give its temporary password to the whole cluster.
+            raise CommandError(
+                "With cluster-ignore-catalog-users, the list of users must include 'default'. Start from the users "
+                "that CATALOG GET returns. If it returns none, change the users in each node's own files instead"
+            )
         values = {name: _encode(value) for name, value in settings.items()}
         writes: Writes = {}
         if file or values.keys() & {_PASSWORD, "masteruser", "masterauth", "protected-mode"}:

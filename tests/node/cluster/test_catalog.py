@@ -186,6 +186,8 @@ def test_operator_without_a_password_gets_back_in(world: World) -> None:
     last.arguments += ["--cluster-ignore-catalog-users", "yes"]
     last.start()
     wait_for(world, lambda: last.is_ready)
+    with pytest.raises(NodeRefused, match="must include 'default'"):  # It would share the temporary password.
+        last.call("CATALOG", "SET", "users", "user rescue on >new +@all")
     last.call("CATALOG", "SET", "requirepass", "old")
     assert first.call("PING") == b"PONG"
 
