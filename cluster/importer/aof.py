@@ -19,7 +19,7 @@ from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
-from pyredis_cluster.node.persistence.aof.writer import REPLICA_MARK
+from pyredis_cluster.node.persistence.aof.writer import BEHIND_MARK
 from pyredis_cluster.node.persistence.rdb.writer import CLUSTER_ID_AUX, CLUSTER_NAME_AUX, write_snapshot
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.server.data_node import DataNode
@@ -49,8 +49,7 @@ class Cutoff:
         first_s: The earliest time to which the AOF can be replayed, or None if it records no times.
         last_s: The last time that it records.
         flushes: A description of each of the latest FLUSHALL and FLUSHDB commands.
-        is_reached: Whether the AOF goes on after the cutoff.
-        was_replica: Whether a replica wrote the first entries after the cutoff, so that they may be older than it.
+        is_behind: Whether the AOF may have lacked writes of its shard at the cutoff, or at any later time.
     """
 
     def __init__(self, until_s: int | None) -> None:
@@ -58,8 +57,7 @@ class Cutoff:
         self.last_s = 0
         self.flushes: deque[str] = deque(maxlen=FLUSHES_SHOWN)
         self._until_s = until_s
-        self.is_reached = self.was_replica = False
-        self._is_first_second_after = False
+        self._is_reached = self.is_behind = False
         self._has_untimed_commands = False
         self._transaction: list[list[bytes]] | None = None
 
@@ -71,17 +69,17 @@ class Cutoff:
             if name.startswith(b"#"):
                 if found := _TIMESTAMP.fullmatch(name):
                     self._advance(int(found[1]))
-                self.was_replica |= name == REPLICA_MARK and self._is_first_second_after
+                self.is_behind |= name == BEHIND_MARK
             elif name == b"MULTI":
                 self._transaction = []
                 selected.append(args)
             elif name == b"EXEC":
-                selected += [args] if self.is_reached else [*(self._transaction or ()), args]
+                selected += [args] if self._is_reached else [*(self._transaction or ()), args]
                 self._transaction = None
             else:
                 self._observe(name)
                 # A flush journals the deletion of the indexes before itself.
-                if not self.is_reached and not (self.last_s == self._until_s and _only_deletes_metadata(args)):
+                if not self._is_reached and not (self.last_s == self._until_s and _only_deletes_metadata(args)):
                     (selected if self._transaction is None else self._transaction).append(args)
         return selected
 
@@ -92,15 +90,15 @@ class Cutoff:
 
     def _advance(self, unix_s: int) -> None:
         self.first_s, self.last_s = self.first_s or unix_s, max(self.last_s, unix_s)
-        self._is_first_second_after = not self.is_reached and self._until_s is not None and unix_s > self._until_s
-        self.is_reached |= self._is_first_second_after
+        self._is_reached |= self._until_s is not None and unix_s > self._until_s
+        self.is_behind &= self._is_reached
 
     def _observe(self, name: bytes) -> None:
         if self.first_s is None:
             self._has_untimed_commands |= name != b"SELECT"  # A replica starts each file with that.
         elif name in (b"FLUSHALL", b"FLUSHDB"):
             self.flushes.append(f"{name.decode()} at {format_time(self.last_s)}")
-            self.is_reached |= self.last_s == self._until_s
+            self._is_reached |= self.last_s == self._until_s
 
     def describe(self) -> str:
         if self.first_s is None:
@@ -161,22 +159,24 @@ def replay_directories(
 
 
 def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Loss]:
-    """Find the AOFs of nodes that were not primaries at that time. They would revert keys to earlier values."""
-    remedy = "Name the node that was its shard's primary at that time"
-    saved = [_read_saved_nodes(shard.directory) for shard in shards]
-    records = [record for _, state in saved for record in state.records.values()]
-    for shard, (views, _) in zip(shards, saved, strict=True):
-        # An AOF that ends early is from an idle shard, or from a node that was down.
-        has_ended = not shard.cutoff.is_reached
-        is_replica = any("myself" in view.flags and view.primary_id for view in views)
-        if shard.cutoff.was_replica or (has_ended and is_replica):
-            problem = f"{shard.directory} was a replica, so it may lack writes from before {format_time(until_s)}"
-            yield Loss(Risk.DATA, problem, remedy)
-        elif has_ended and any(
-            each.shard_id == shard.shard_id and each.config_epoch > shard.config_epoch for each in records
-        ):
-            problem = f"{shard.directory} ends before {format_time(until_s)}, and its shard has gone on without it"
-            yield Loss(Risk.DATA, problem, remedy)
+    """Find the AOFs that could revert keys to earlier values than they had at that time.
+
+    One node's files cannot show when another took over. So an AOF counts as complete only if its node has been the
+    primary, with the AOF on, from that time until now.
+    """
+    states = [_read_saved_nodes(shard.directory)[1] for shard in shards]
+    records = [record for state in states for record in state.records.values()]
+    for shard, state in zip(shards, states, strict=True):
+        members = [each for each in records if each.shard_id == shard.shard_id]
+        primary_id = max(members, key=lambda each: each.config_epoch).id if members else state.my_id
+        if shard.cutoff.is_behind or primary_id != state.my_id:
+            yield Loss(
+                Risk.DATA,
+                f"{shard.directory} may lack writes from before {format_time(until_s)}, because its node has not been "
+                "a primary with an AOF ever since. If its shard has failed over since then, no AOF is certain to be "
+                "complete, and `events` shows which node was the primary at that time",
+                "Name the primary's directory",
+            )
 
 
 def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Iterator[Loss]:

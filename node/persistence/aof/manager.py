@@ -380,7 +380,14 @@ class AppendOnlyFile:
                 self.stop()
                 raise ConfigError("Unable to turn on AOF. Check server logs.")
         elif not self._config.appendonly and self.state is not State.OFF:
+            self._mark_end()
             self.stop()
+
+    def _mark_end(self) -> None:
+        """Show `import --until` that the file ends because the AOF was turned off, and not because writes did."""
+        if self._writer is not None and self._config.aof_timestamp_enabled and self.sync():
+            with suppress(OSError):
+                self._writer.write(is_last=True)
 
     def sync(self) -> bool:
         """Flush and fsync the file whatever `appendfsync` is, and return whether it has every write."""

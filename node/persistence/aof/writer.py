@@ -28,9 +28,11 @@ WRITE_MAX_BYTES: Final = 1 << 20
 
 HISTORY_MARK: Final = b"#HISTORY:"
 """Starts our annotation with the journal offset and the replication ID."""
-REPLICA_MARK: Final = b"#REPLICA"
-"""Follows a replica's timestamp. That is the time at which it received the writes, which may be much older."""
+BEHIND_MARK: Final = b"#BEHIND"
+"""Follows a timestamp at which the file may lack writes of its shard: on a replica, or when the AOF is turned off."""
 
+_NO_STAMP: Final = (0, False)
+"""A Unix time in seconds, and whether BEHIND_MARK follows it."""
 _BLOCK: Final = Struct("QH")
 """The journal offset at the end of a block, and the size of its prefix."""
 
@@ -62,7 +64,7 @@ class AofWriter:
         self._sync_target = (0, 0, 0)
         self.dirty_ms = inf
         """The monotonic time of the first write since an fsync has begun."""
-        self._timestamp = 0
+        self._stamp = _NO_STAMP
         self._history = b""
         self._unsynced_blocks = bytearray()
         """For each block after `synced_size`: `_BLOCK`, and the prefix that precedes its journal data."""
@@ -77,13 +79,14 @@ class AofWriter:
         """Whether an fsync by this writer has covered the whole file. An earlier process may not have synced it."""
         return self.synced_size == self.size == self._sync_target[0] and self.sync_job is None
 
-    def write(self) -> None:
-        """Append the journal data after `offset`, as one block. O(bytes)."""
+    def write(self, *, is_last: bool = False) -> None:
+        """Append the journal data after `offset`, as one block. With `is_last`, no later write is logged. O(bytes)."""
         start, end, history = self.offset, self._journal.offset, self._replication.history()
         self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
-        prefix, timestamp = b"" if self.size else self._header, self._take_timestamp()
-        if timestamp and self._context.state.is_replica:
-            prefix += REPLICA_MARK + b"\r\n"
+        is_behind = is_last or self._context.state.is_replica
+        prefix, timestamp = b"" if self.size else self._header, self._take_timestamp(is_behind=is_behind)
+        if timestamp and is_behind:
+            prefix += BEHIND_MARK + b"\r\n"
         if history != self._history:
             prefix += encode_history(start, history)
         if 0 < end - start <= WRITE_MAX_BYTES:
@@ -110,12 +113,13 @@ class AofWriter:
         if self.offset == self._journal.offset and self._replication.history() != self._history:
             self.write()
 
-    def _take_timestamp(self) -> bytes:
-        """Return a timestamp annotation once per second, if configured."""
+    def _take_timestamp(self, *, is_behind: bool) -> bytes:
+        """Return a timestamp annotation once per second, and when `is_behind` changes, if configured."""
         if not self._context.config.aof_timestamp_enabled:
             return b""
-        before, self._timestamp = self._timestamp, self._context.clock.real_unix_ms // 1000
-        return b"#TS:%d\r\n" % self._timestamp if self._timestamp > before else b""
+        (before_s, was_behind), now_s = self._stamp, self._context.clock.real_unix_ms // 1000
+        self._stamp = now_s, is_behind
+        return b"#TS:%d\r\n" % now_s if now_s > before_s or is_behind != was_behind else b""
 
     def _annotate(self, timestamp: bytes, chunks: Iterable[bytes]) -> bytes:
         """Return the lines that precede a block: its timestamp and, if configured, its checksum."""
@@ -130,7 +134,7 @@ class AofWriter:
             self.size = self._write_at(self.size, chunks)
         except OSError:
             self._has_stale_tail = True
-            self._timestamp = 0  # Its annotation may be among the removed bytes.
+            self._stamp = _NO_STAMP  # Its annotation may be among the removed bytes.
             with suppress(OSError):
                 self._repair()
             raise

@@ -101,7 +101,9 @@ def test_replay_ends_with_the_last_whole_transaction_before_the_cutoff(
         (["SET a 1, #TS:101, SET b 1"], "does not reach back"),
         (["#TS:90, SET a 1", "#TS:99, SET b 1"], "after the last recorded time"),
         (["#TS:100, SET {a}1 1", "#TS:100, SET {a}2 1"], "both have keys in slot 15495"),
-        (["#TS:90, SET a 1, #TS:101, #REPLICA, SET a 2, #TS:102, SET a 3"], "was a replica"),
+        (["#TS:90, #BEHIND, SET a 1, #TS:101, SET a 2"], "may lack writes"),
+        (["#TS:90, SET a 1, #TS:101, SET a 2, #TS:102, #BEHIND, SET a 3, #TS:103, SET a 4"], "may lack writes"),
+        (["#TS:90, SET a 1, #TS:91, #BEHIND", "#TS:90, SET b 1, #TS:101, SET b 2"], "may lack writes"),
         (["#TS:100, NONSENSE"], "Unknown command 'NONSENSE'"),
     ],
 )
@@ -198,26 +200,11 @@ def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: 
     (replica / "nodes-5.conf").write_text(nodes.format("", "myself,"))
     with pytest.raises(OperatorError, match="10 slots of h:1"):
         replay(100, primary)
-    assert replay(None, primary, replica).keys() == {b"b", b"c"}
-    with pytest.raises(OperatorError, match="was a replica"):
-        replay(100, primary, replica)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.parametrize(
-    "text",
-    [
-        "#TS:90, #REPLICA, SET a 1, #TS:101, SET a 2, #TS:102, #REPLICA, SET a 3",
-        "#TS:100, #REPLICA, SET a 1, FLUSHALL, #TS:101, #REPLICA, SET a 2",
-    ],
-    ids=["primary at that time", "replica with the flush"],
-)
-def test_time_as_a_replica_does_not_matter_if_no_write_can_be_late(tmp_path: Path, text: str) -> None:
-    assert replay(100, write_aof(tmp_path / "aof", text)).keys() == {b"a"}
+    assert replay(100, primary, replica).keys() == {b"b", b"c"}
 
 
 @pytest.mark.usefixtures("starts_processes")
-def test_only_the_primary_of_that_time_is_replayed_without_a_flag(target: LocalCluster, tmp_path: Path) -> None:
+def test_only_a_lasting_primary_is_replayed_without_a_flag(target: LocalCluster, tmp_path: Path) -> None:
     with LocalCluster(2, 1, settings={"appendonly": "yes", "appendfsync": "no"}) as cluster:
         first, other = cluster.primary_for("b"), cluster.primary_for("a")
         [second] = cluster.replicas_of(first)
@@ -225,33 +212,44 @@ def test_only_the_primary_of_that_time_is_replayed_without_a_flag(target: LocalC
             each.call("CONFIG", "GET", "dir")[1].decode() for each in (first, second, other)
         )
 
-        def describe_refusal(directory: str | Path, until_s: int) -> str:
-            return command("import", target, directory, other_dir, "--until", until_s, exit_code=1)
+        def pass_time() -> int:
+            until_s = pass_second()
+            other.call("INCR", "a")
+            other.call("CLUSTER", "SAVECONFIG")
+            return until_s
+
+        def is_refused(directory: str | Path, until_s: int) -> bool:
+            output = command("import", target, directory, other_dir, "--until", until_s, exit_code=1)
+            return f"{directory} may lack writes" in output
+
+        def replay_b(directory: str | Path, until_s: int, *flags: str) -> object:
+            flush(target)
+            command("import", target, directory, other_dir, "--until", until_s, *flags)
+            return target.primary_for("b").call("GET", "b")
 
         first.call("SET", "b", "old")
-        wait_until(lambda: first.call("WAIT", 1, 100), "the replica has the key")
-        wait_until(lambda: b"aof_rewrite_in_progress:0" in second.call("INFO"), "the replica has an AOF")
+        wait_until(
+            lambda: second.call("DBSIZE") and b"aof_rewrite_in_progress:0" in second.call("INFO"), "it has synced"
+        )
         pass_second()
         second.kill()
         first.call("SET", "b", "new")
-        until_s = pass_second()
-        first.call("DEL", "b")
-        other.call("SET", "a", 1)
-        assert "was a replica" in describe_refusal(second_dir, until_s)
+        before_s = pass_time()
+        first.call("SET", "b", "newer")
+        assert is_refused(second_dir, before_s)
+        assert replay_b(first_dir, before_s) == b"new"
 
         first_copy = shutil.copytree(first_dir, tmp_path / "first")
         second.restart()
         cluster.failover("b")
-        assert "was a replica" in describe_refusal(second_dir, until_s)
+        second.call("SET", "b", "newest")
+        after_s = pass_time()
+        assert is_refused(second_dir, before_s) and is_refused(first_copy, after_s)
+        assert replay_b(first_copy, before_s, "--allow-data-loss") == b"new"
+        assert replay_b(second_dir, after_s) == b"newest"
 
-        later_s = pass_second()
-        other.call("SET", "a", 2)
-        other.call("CLUSTER", "SAVECONFIG")
-        assert "has gone on without it" in describe_refusal(first_copy, later_s)
-        assert not contents(*ports_of(target))
-
-        command("import", target, first_copy, other_dir, "--until", until_s)
-        assert target.primary_for("b").call("GET", "b") == b"new"
+        second.call("CONFIG", "SET", "appendonly", "no")
+        assert is_refused(second_dir, pass_time())
 
 
 def test_shard_that_was_removed_since_is_missed(cluster: LocalCluster, target: LocalCluster) -> None:
