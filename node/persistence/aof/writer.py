@@ -7,6 +7,7 @@ The file contains the journal up to `offset` and is durable up to `synced_offset
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -31,6 +32,7 @@ HISTORY_MARK: Final = b"#HISTORY:"
 BEHIND_MARK: Final = b"#BEHIND"
 """Follows a timestamp at which the file may lack writes of its shard: on a replica, or when the AOF is turned off."""
 
+_BLANK_MAX_BYTES: Final = 1024
 _NO_STAMP: Final = (0, False)
 """A Unix time in seconds, and whether BEHIND_MARK follows it."""
 _BLOCK: Final = Struct("QH")
@@ -42,8 +44,15 @@ def encode_history(offset: int, history: bytes) -> bytes:
     return HISTORY_MARK + b"%d %b\r\n" % (offset, history)
 
 
+def _is_blank(path: PurePath) -> bool:
+    """Return whether a file has at most timestamps, as after a power cut that has torn off its first block."""
+    with suppress(FileNotFoundError), HOST.open_reader(path) as file:
+        return re.fullmatch(rb"(#TS:\d+\r\n)*", file.read(_BLANK_MAX_BYTES)) is not None and not file.read(1)
+    return True
+
+
 class AofWriter:
-    """Appends to the file at `path`, starting with `header` if the file is empty.
+    """Appends to the file at `path`, starting with `header` if the file has no block yet.
 
     The constructor, and the methods that write or sync, raise OSError. They can be called again after that.
     """
@@ -52,6 +61,7 @@ class AofWriter:
         self._source = file.hooks.replication.primary
         self._source.open_backlog()
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
+        is_blank = is_new or _is_blank(path)
         self._fd = HOST.open(path, flags, 0o644)
         self._context = file.context
         self._journal = file.context.journal
@@ -72,6 +82,7 @@ class AofWriter:
         self._has_stale_tail = False
         """Whether the file may still have bytes beyond `size`, from a failed write."""
         self.size = self.synced_size = HOST.stat(self._fd).st_size
+        self._header_offset = self.size if is_blank else -1
         self.offset = self.synced_offset = self._journal.offset
 
     @property
@@ -84,7 +95,8 @@ class AofWriter:
         start, end, history = self.offset, self._journal.offset, self._replication.history()
         self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
         is_behind = is_last or self._context.state.is_replica
-        prefix, timestamp = b"" if self.size else self._header, self._take_timestamp(is_behind=is_behind)
+        timestamp = self._take_timestamp(is_behind=is_behind)
+        prefix = self._header if self.size == self._header_offset else b""
         if timestamp and is_behind:
             prefix += BEHIND_MARK + b"\r\n"
         if history != self._history:

@@ -593,6 +593,14 @@ def test_rewrite_syncs_the_last_file_unless_this_process_has(
     assert len(syncs) == expected
 
 
+def test_file_whose_first_block_was_torn_off_still_gets_its_id(start: Start) -> None:
+    start()
+    INCREMENT.write_bytes(b"#TS:1\r\n")
+    write(start(), "SET", "a", "1")
+    write(start(), "SET", "a", "2")
+    assert INCREMENT.read_bytes().count(b"#AOF-ID:") == 1
+
+
 def test_waitaof_waits_for_the_fsync(start: Start) -> None:
     node = start(appendfsync="everysec")
     assert write(node, "SET", "a", "1") == b"OK"
