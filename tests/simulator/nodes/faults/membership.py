@@ -40,8 +40,12 @@ def changing_members(run: Injection) -> Iterator[None]:
         world.is_changing_members = False
 
 
-def add(world: World, node: Node, members: Sequence[Node]) -> None:
-    """Run `add-node` until an empty node is a member. If a fault interrupts that, it may remain a spare primary."""
+def add(world: World, node: Node, members: Sequence[Node], shard_id: str = "") -> None:
+    """Run `add-node` until an empty node is a member. If a fault interrupts that, it may remain a spare primary.
+
+    With `shard_id`, name that shard's primary. The tool cannot tell a shard whose replica will return from one whose
+    replica is being replaced.
+    """
     deadline_s = world.scheduler.now_s + JOIN_TIMEOUT_FACTOR * world.recovery_timeout_s
     while True:
         try:
@@ -54,7 +58,10 @@ def add(world: World, node: Node, members: Sequence[Node]) -> None:
                     return
                 if node not in world.data_nodes:
                     world.data_nodes.append(node)
-                add_node(topology, connection, choose_primary(topology, new.location))
+                records = [each.core.myself.record for each in world.list_primaries()]
+                wanted = {each.id for each in records if each.shard_id == shard_id and each.slots}
+                named = [each for each in topology.primaries if each.node_id in wanted]
+                add_node(topology, connection, named[0] if named else choose_primary(topology, new.location))
                 return
         except OperatorError as error:
             world.timeline.note("", f"[add-node of {node} failed: {error}]")

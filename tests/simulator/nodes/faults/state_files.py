@@ -238,7 +238,7 @@ def lost_nodes_conf(run: Injection) -> Steps:
     with changing_members(run):
         node = _stop_one(run, world.data_nodes)
         disk, node.may_exit = node.machine.disk, True
-        directory, node_id = disk.find(DATA_DIRECTORY), _parse(read_file(disk, NODES_FILE)).my_id
+        directory, saved = disk.find(DATA_DIRECTORY), _parse(read_file(disk, NODES_FILE))
         assert isinstance(directory, Directory)
         backup = deepcopy(directory.entries)
         _replace(run, node, NODES_FILE, {"deleted": [None]})
@@ -250,11 +250,11 @@ def lost_nodes_conf(run: Injection) -> Steps:
         node.start()
         yield
         members = [*world.data_nodes]
-        is_removed = remove(world, node_id, members)
+        is_removed = remove(world, saved.my_id, members)
         wipe(node)
         if is_removed:
             node.start()
-            add(world, node, members)
+            add(world, node, members, saved.records[saved.my_id].shard_id)
         else:
             run.hit(node, detail="is undone")
             directory.change({**backup})
