@@ -386,7 +386,7 @@ class Migrations:
         """Save the keys of a tracked move and return whether that is done. Raise CommandError if it never will be."""
         if (slot, token) not in self._tracked:
             raise CommandError("No such slot migration")
-        if not self.cluster.owns_all([slot]):
+        if not self.cluster.owns_all([slot]) or self.blocking.pauses.is_offset_final:
             return False
         # MIGRATE may have sent further keys since CLUSTER SETSLOT NODE began its save.
         checkpoint = self._tracked[slot, token] = self._tracked[slot, token] or self.save_shard()
