@@ -83,10 +83,9 @@ class ReplayProtection:
     @staticmethod
     def check_fresh_busy(sender: ClusterNode, sequence: int) -> None:
         """Like `check_fresh` for BUSY datagrams, which are signed in advance and so have their own numbers."""
-        boot, highest = sender.busy_sequence
-        if boot == sender.boot and sequence <= highest:
+        if sequence <= sender.busy_sequence:
             raise Dropped("replayed")
-        sender.busy_sequence = sender.boot, sequence
+        sender.busy_sequence = sequence
 
     def mark_verified(self, node: ClusterNode, message: Message, source: Address) -> None:
         """Accept the sender of `message`, which answers a probe or a challenge, as the current process of `node`."""

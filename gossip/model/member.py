@@ -369,8 +369,8 @@ class ClusterNode:
     """When it last answered a probe with another digest."""
     busy_at_ms: float = NEVER
     """When it last reported that a slow command keeps it from answering."""
-    busy_sequence: tuple[int, int] = (0, 0)
-    """The boot ID and the sequence number of that report."""
+    busy_sequence: int = 0
+    """The sequence number of that report."""
     reports: dict[str, tuple[float, int]] = field(default_factory=dict)
     """Failure reports about it by voter ID: the time and the record version of each."""
     contested_at_ms: float = NEVER
@@ -383,17 +383,16 @@ class ClusterNode:
     """The highest epoch that this node has granted to it or to a successor. The next successor needs a higher one."""
     successor_epoch: int = 0
     """The highest epoch of this node's open votes for another node to replace it. See `SuccessorVotes`."""
-    former_sequences: dict[int, int] = field(default_factory=dict)
+    former_sequences: dict[int, tuple[int, int]] = field(default_factory=dict)
     """The last sequence numbers under its most recent other boot IDs."""
 
     def switch_boot(self, boot: int) -> None:
         """Expect datagrams from another process. Those that were already accepted from it stay rejected."""
         # 1. A's new process is verified. 2. A late record names its old process. 3. A datagram of either is replayed.
         if boot != self.boot:
-            self.former_sequences[self.boot] = self.sequence
-            self.boot, self.sequence, self.window = boot, self.former_sequences.pop(boot, 0), 0
-            if self.sequence:
-                self.window = ~0
+            self.former_sequences[self.boot] = self.sequence, self.busy_sequence
+            self.sequence, self.busy_sequence = self.former_sequences.pop(boot, (0, 0))
+            self.boot, self.window = boot, ~0 if self.sequence else 0
             if len(self.former_sequences) > FORMER_BOOTS_MAX:
                 del self.former_sequences[next(iter(self.former_sequences))]
 

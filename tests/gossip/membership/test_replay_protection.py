@@ -237,6 +237,9 @@ def test_busy_notice_signed_in_advance_is_accepted_once() -> None:
     converse(first, second)
     second.core.receive(newer, address(1), second.now_ms)
     assert second.core.nodes[A].busy_at_ms == second.now_ms
+    second.core.nodes[A].switch_boot(BOOT_BIT | 12345)  # A late record names another process, which was busy too.
+    second.core.receive(replace(older, boot=BOOT_BIT | 12345), address(1), second.now_ms)
+    second.core.nodes[A].switch_boot(newer.boot)
     for replayed in (older, newer):
         with pytest.raises(Dropped, match="replayed"):
             second.core.receive(replayed, address(1), second.now_ms)
