@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 
 from ...cluster.catalog.local import Plan
-from ...cluster.catalog.model import BACKUP, EVICTION, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
+from ...cluster.catalog.model import BACKUP, CONFIGURED, EVICTION, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.revocations import plan_revocations
 from ...cluster.catalog.service import CatalogService, Outcome
 from ...cluster.catalog.settings import check_limits
@@ -82,7 +80,8 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
     Atomically changes settings on all nodes, and returns the new version. The name `users` takes an ACL file.
     Four more pairs are options. `UNSET names` unsets settings, whose names are separated by spaces. `IFVERSION n` fails
-    if the catalog has another version. `REVOKED KEEP` fails if a revoked login or permission would work again.
+    if users or settings have changed since that version. `REVOKED KEEP` fails if a revoked login or permission would
+    work again.
     With maxmemory or its policy, `EVICT YES` lets the nodes evict keys to meet the limit.
     DRYRUN only returns what would be written.
 
@@ -103,11 +102,13 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     check_limits(settings, len(server.cluster.core.nodes))
 
     def plan(catalog: Catalog) -> Writes:
-        if version not in (None, catalog.stamp.version):
+        # Changes of indexes do not count, or a busy application could keep every plan from being applied.
+        if version is not None and not catalog.version_of(CONFIGURED) <= version <= catalog.stamp.version:
             raise CommandError(f"The catalog has version {catalog.stamp.version} now. Nothing was changed", "TRYAGAIN")
         writes = _plan_unset(unset, catalog) | service.users.plan(catalog, client.user.name, file, settings)
         if b"NX" in options and any(key in catalog.entries for key, value in writes.items() if value is not None):
             raise CommandError("The catalog already has one of these entries. Nothing was changed")
+        writes[CONFIGURED,] = b""
         if may_evict and not LIMIT_SETTINGS.isdisjoint([*settings, *unset]):
             writes[EVICTION,] = b""
         return writes | plan_revocations(catalog, writes, server.users, may_restore=not keeps_revoked)
@@ -138,7 +139,8 @@ def catalog_unset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     _require_local_command(server, client, b"CONFIG", b"SET")
     names = _parse_names(client, args[2:])
-    return _change(server, client, args, f"unset {', '.join(names)}", partial(_plan_unset, names))
+    action = f"unset {', '.join(names)}"
+    return _change(server, client, args, action, lambda catalog: _plan_unset(names, catalog) | {(CONFIGURED,): b""})
 
 
 def _parse_names(client: Client, words: list[bytes]) -> list[str]:

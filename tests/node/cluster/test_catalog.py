@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import signal
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -176,6 +176,22 @@ def test_one_of_several_creations_of_an_index_succeeds(world: World) -> None:
             thread.join()
         assert created == [b"OK"]
         world.data_nodes[0].call("FLUSHALL")
+
+
+@pytest.mark.parametrize(
+    ("change", "is_conflict"),
+    [(INDEX, False), (("CATALOG", "SET", "hz", 30), True), (("CATALOG", "UNSET", "hz"), True)],
+    ids=["index", "set", "unset"],
+)
+@cluster
+def test_conditional_change_conflicts_only_with_users_and_settings(
+    world: World, change: tuple[object, ...], is_conflict: bool
+) -> None:
+    node = world.list_primaries()[0]
+    version = node.call("CATALOG", "SET", "hz", 20)
+    node.call(*change)
+    with pytest.raises(NodeRefused, match="TRYAGAIN") if is_conflict else nullcontext():
+        node.call("CATALOG", "SET", "hz", 40, "IFVERSION", version)
 
 
 @cluster
