@@ -129,7 +129,7 @@ class Copy:
     Attributes:
         depth: The number of commands in progress. Only the content between two commands is a version.
         term: Under which it takes itself for the leader, or None.
-        is_chosen: Whether an operator has sent it REPLICAOF NO ONE while it was a primary.
+        is_chosen: Whether an operator has sent it REPLICAOF NO ONE, and it has been a primary since.
         has_followed: Whether it has been in sync with a primary of its shard.
         reports: The latest one that it has received from each node, by node ID.
         failed_ids: The nodes that it had marked as failed when it was last a replica, until it leads.

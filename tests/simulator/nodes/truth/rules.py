@@ -332,17 +332,17 @@ class SentinelRules(Rules):
         self._restarts.clear()
 
     def check_full_sync(self, copy: Copy, before: Candidates) -> None:
-        if copy.chosen_link is copy.data.replication.link:
-            # "An operator chooses with `REPLICAOF`". No Sentinel can select the old data any more.
-            for reports in self._asked.values():
-                reports[:] = [copy.report() if each.copy is copy else each for each in reports]
-            return
         source = copy
         for _ in self._copies:
             if link := source.data.replication.link:
                 source = next((each for each in self._copies.values() if each.node.address.port == link.port), source)
-        if source.has_been_replica or source.is_chosen or source in self._selections:
-            return  # A Sentinel or an operator has chosen it.
+        if source.is_chosen or copy.chosen_link is copy.data.replication.link:
+            # "An operator chooses with `REPLICAOF`". No Sentinel can promote the old data any more.
+            for reports in (*self._asked.values(), *(each.reports for each in self._selections.values())):
+                reports[:] = [copy.report() if each.copy is copy else each for each in reports]
+            return
+        if source.has_been_replica or source in self._selections:
+            return  # A Sentinel has chosen it.
         for history in (copy.shard.history.acknowledged, *(each.acknowledged for each in self._restarts)):
             if not copy.may_include(required := _share(before, history)):
                 text = f"{copy} has replaced {required} with {copy.lowest} of {source}, which nobody has chosen"

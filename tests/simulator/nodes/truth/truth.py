@@ -210,12 +210,11 @@ class Truth:
     def _on_operators_replicaof(self, copy: Copy) -> None:
         """Record the choice of data that the command implies, whether or not the operator has meant it."""
         link = copy.data.replication.link
+        copy.is_chosen = link is None
         if link is not copy.link or (link and link.conflict):
             copy.chosen_link = link
-        elif link is None:  # "`REPLICAOF NO ONE` on the primary" chooses its data.
-            copy.is_chosen = True
-            if copy.shard.leader is copy:
-                self.rules.on_forced(copy.node)
+        elif link is None and copy.shard.leader is copy:  # "`REPLICAOF NO ONE` on the primary" chooses its data.
+            self.rules.on_forced(copy.node)
 
     def _add_reply(self, copy: Copy, call: Call, uses: list[Call]) -> None:
         """Record a reply, unless all its uses of the data have been rejected."""
@@ -259,7 +258,7 @@ class Truth:
         if (shard := self._shards[self.rules.find_shard_id(data)]) is not copy.shard:
             self._join(copy, shard)
         if not copy.is_primary:
-            copy.has_been_replica, copy.has_handed_over = True, False
+            copy.has_been_replica, copy.has_handed_over, copy.is_chosen = True, False, False
             if data.replication.link_up:
                 copy.has_followed, copy.chosen_link = True, None
             if data.config.cluster_enabled:
