@@ -120,6 +120,8 @@ class _Shard(NamedTuple):
     shard_id: str
     config_epoch: int
     slots: set[tuple[int, int]]
+    views: list[NodeView]
+    state: nodes_conf.SavedState
 
 
 def replay_directories(
@@ -164,12 +166,11 @@ def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Lo
     One node's files cannot show when another took over. So an AOF counts as complete only if its node has been the
     primary, with the AOF on, from that time until now.
     """
-    states = [_read_saved_nodes(shard.directory)[1] for shard in shards]
-    records = [record for state in states for record in state.records.values()]
-    for shard, state in zip(shards, states, strict=True):
+    records = [record for shard in shards for record in shard.state.records.values()]
+    for shard in shards:
         members = [each for each in records if each.shard_id == shard.shard_id]
-        primary_id = max(members, key=lambda each: each.config_epoch).id if members else state.my_id
-        if shard.cutoff.is_behind or primary_id != state.my_id:
+        primary_id = max(members, key=lambda each: each.config_epoch).id if members else shard.state.my_id
+        if shard.cutoff.is_behind or primary_id != shard.state.my_id:
             yield Loss(
                 Risk.DATA,
                 f"{shard.directory} may lack writes from before {format_time(until_s)}, because its node has not been "
@@ -186,7 +187,7 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
     named_ids: set[str] = set()
     former_ids: set[str] = set()
     for shard in shards:
-        views, state = _read_saved_nodes(shard.directory)
+        views = shard.views
         named_ids.update(view.node_id for view in views if "myself" in view.flags)
         if shard.shard_id and not views:
             problem = f"{shard.directory} is from a cluster, but has no nodes.conf to show whether a shard is missing"
@@ -197,7 +198,7 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
             if view.node_id == primary_id:
                 covered.update(view.slots)
                 if until_s is not None and view.config_epoch > shard.config_epoch:  # Taking slots raises that epoch.
-                    former_ids.update(each.node_id for each in state.removals)
+                    former_ids.update(each.node_id for each in shard.state.removals)
     if missing := owners.keys() - covered:
         names = ", ".join(sorted({owners[slot] for slot in missing}))
         problem = f"no directory has the {counted(len(missing), 'slot')} of {names}, so keys would be missing"
@@ -276,7 +277,8 @@ def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) 
         aux = metadata.to_aux(keyspace) | _read_identity(directory, load.aux)
         output.writelines(write_snapshot(keyspace, aux=aux, functions=functions))
         slots = {(each.index, key_slot(key)) for each in filter(len, keyspace.databases) for key in each.keys()}  # noqa: SIM118
-        return _Shard(directory, cutoff, node.journal.epoch.shard_id, node.journal.epoch.numbers[0], slots)
+        epoch = node.journal.epoch
+        return _Shard(directory, cutoff, epoch.shard_id, epoch.numbers[0], slots, *_read_saved_nodes(directory))
 
 
 @contextmanager

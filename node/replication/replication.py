@@ -132,9 +132,9 @@ class Replication:
         self.role_swap = RoleSwap(self)
         self.guard = RestartGuard(self.context, self.pubsub)
         self.branches: Branches = ()
+        """Empty in a cluster. On a replica these are its primary's, so it may not have reached the last ones yet."""
         self.branch_source: tuple[Branches, tuple[str, int] | None] = (), None
         """The last branch as of the last sync, and the server from which this replica first got it."""
-        """Empty in a cluster. On a replica these are its primary's, so it may not have reached the last ones yet."""
         self.set_aside = SetAsideFiles(self.persistence)
         self.has_synced = False
         """Whether this process has ever been in sync with a primary."""

@@ -26,7 +26,6 @@ from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.blocks import encode_header
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
-from pyredis_cluster.node.persistence.aof.writer import AofWriter
 from pyredis_cluster.node.server.info.info import section_fields
 from pyredis_cluster.node.storage.codecs.errors import LoadError
 
@@ -588,7 +587,7 @@ def test_rewrite_syncs_the_last_file_unless_this_process_has(
     if has_restarted:
         node = start(appendfsync="always")
     syncs: list[object] = []
-    monkeypatch.setattr(AofWriter, "sync", lambda writer: syncs.append(writer))
+    monkeypatch.setattr(aof_writer.AofWriter, "sync", lambda writer: syncs.append(writer))
     node.server.append_only.next_file()
     assert len(syncs) == expected
 
