@@ -8,9 +8,24 @@ from collections.abc import Iterable
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.slot_set import mask_of
 
+from ..storage.codecs.errors import LoadError
 from ..storage.keyspace.keyspace import Keyspace
 
 log = logging.getLogger("pyredis")
+
+
+def require_membership(core: ClusterCore, keyspace: Keyspace) -> None:
+    """Raise LoadError if nodes.conf names no cluster for the loaded keys, which a cluster's node has written."""
+    # 1. A's nodes.conf is lost, and its replica B takes over. 2. A starts alone, and claims the slots of its keys.
+    # 3. Clients still have A's address, so both A and B acknowledge writes to those slots.
+    is_new = len(core.nodes) == 1 and not core.myself.record.slots
+    if is_new and any(map(len, keyspace.databases)) and not core.config.allow_data_loss:
+        raise LoadError(
+            "The data files have a cluster's keys, but nodes.conf has been lost or names no cluster, so another node "
+            "may be serving those keys. Check `cluster-config-file`. To add this node again, move its data files "
+            "away and run `pyredis-cluster del-node` and `add-node`. To serve the keys as a separate cluster, start "
+            "once with `cluster-allow-data-loss yes`."
+        )
 
 
 def list_unowned_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:

@@ -11,7 +11,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.simulator.nodes.faults.state_files import put_file, read_file
 from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
+from tests.simulator.nodes.world import DATA_DIRECTORY, NODES_FILE, Node, World
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.exhaustive
@@ -86,6 +86,22 @@ def test_loaded_keys_claim_a_slot_only_if_the_cluster_confirms_that_it_is_free(w
     node.start()
     settle(world)
     assert (owner if has_owner else node).call("GET", "a") == (None if has_owner else b"old")
+
+
+@simulated(topology="cluster", shards=1, persistence="always", directives={"cluster-require-full-coverage": "no"})
+def test_node_with_keys_starts_only_with_its_nodes_conf(world: World) -> None:
+    node = world.nodes[0]
+    node.call("SET", "key", 1)
+    node.machine.cut_power()
+    original, node.may_exit = read_file(node.machine.disk, NODES_FILE), True
+    put_file(node.machine.disk, NODES_FILE, None)
+    for _ in range(2):  # The first start saves a new ID.
+        node.start()
+        wait_for(world, lambda: node.is_ready or not node.is_running)
+        assert not node.is_running
+    put_file(node.machine.disk, NODES_FILE, original)
+    restart(world, node)
+    assert world.list_primaries()[0].call("GET", "key") == b"1"
 
 
 @simulated(topology="cluster", replicas=2, persistence="always")

@@ -47,6 +47,9 @@ def meet_neighbor(run: Injection) -> Steps:
         access = world.neighbor_access if inviter in world.neighbors else world.access
         inviter.call("CLUSTER", "MEET", invited.address.host, invited.address.port, access=access)
     yield
+    if inviter in world.neighbors:  # A restart ends the invitation, which a node that is emptied later would accept.
+        inviter.machine.cut_power()
+        inviter.start()
     check_separation(world)
 
 

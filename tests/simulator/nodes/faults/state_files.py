@@ -230,7 +230,7 @@ def copied_nodes_conf(run: Injection) -> Steps:
 
 @fault(applies=lambda settings: can_empty_a_node(settings) and settings.replicas)
 def lost_nodes_conf(run: Injection) -> Steps:
-    """Start a node without its identity, remove its old ID and add it again.
+    """Start a node without its identity, which it refuses if it has keys. Remove its old ID and add it again.
 
     If `del-node` refuses because the shard needs the node's data, the operator restores its directory.
     """
@@ -242,9 +242,6 @@ def lost_nodes_conf(run: Injection) -> Steps:
         assert isinstance(directory, Directory)
         backup = deepcopy(directory.entries)
         _replace(run, node, NODES_FILE, {"deleted": [None]})
-        # As in Redis, a new node claims the slots of the keys that it loads. Only full coverage keeps clients away.
-        if world.settings.directives["cluster-require-full-coverage"] == "no":
-            wipe(node)
         run.truth.on_files_changed(node)
         world.data_nodes.remove(node)
         node.start()
