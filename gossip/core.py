@@ -214,22 +214,21 @@ class ClusterCore:
             self.clock.is_dirty = True
             self.membership.on_meet(sender, message, source)
             return
-        if kind == _CHALLENGE and sender is not None and self.detector.is_awaiting(sender, message.body[0]):
-            if sender.boot == message.boot:
-                self.replay_protection.check_fresh(sender, message.sequence)
-            self.health.on_disowned(sender)
-            return
         if sender is not None and sender.boot == message.boot:
             if kind == _BUSY:
                 self.replay_protection.check_fresh_busy(sender, message.sequence)
             else:
                 self.replay_protection.check_fresh(sender, message.sequence)
-        elif kind == Kind.PROOF:
-            self.clock.is_dirty = True
-            self.membership.on_proof(sender, message, source)
+        if kind == _CHALLENGE and sender is not None and self.detector.is_awaiting(sender, message.body[0]):
+            self.health.on_disowned(sender)
             return
-        elif not self.replay_protection.admit(sender, message, source) or sender is None:
-            return
+        if sender is None or sender.boot != message.boot:
+            if kind == Kind.PROOF:
+                self.clock.is_dirty = True
+                self.membership.on_proof(sender, message, source)
+                return
+            if not self.replay_protection.admit(sender, message, source) or sender is None:
+                return
         sender.source = source
         sender.heard_at_ms = self.detector.heard_at_ms = now_ms
         if message.copy is not None and message.sequence == sender.sequence:  # It has not been overtaken.
