@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace as with_changes
 from itertools import chain
 
-from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
+from pyredis_cluster.client.protocol.error_texts import SAVE_IN_PROGRESS, UNKNOWN_COMMAND
 from pyredis_cluster.node.cluster.catalog.model import USERS
 
 from .._util.terminal import counted
@@ -24,7 +24,14 @@ from .plan import Address
 from .recovery import choose_successor, describe_irreplaceable
 from .settings import find_missing_settings, read_settings
 from .topology import Member, NodeView, Topology, read_member
-from .waiting import describe_unjoined, describe_unready, describe_unsynced, wait_for_catalog, wait_until_members
+from .waiting import (
+    describe_unjoined,
+    describe_unready,
+    describe_unsynced,
+    wait_for,
+    wait_for_catalog,
+    wait_until_members,
+)
 
 JOIN_TIMEOUT_S = 30.0
 FAILOVER_TIMEOUT_S = 60.0
@@ -323,15 +330,21 @@ def _has_working_aof(member: Member) -> bool:
 def _take_snapshot(member: Member) -> bool:
     """Run BGSAVE after any running snapshot, and return whether it succeeds."""
 
+    def try_to_start() -> str | None:
+        try:
+            member.connection.call("BGSAVE")
+        except NodeRefused as error:
+            if SAVE_IN_PROGRESS not in error.message:
+                raise
+            return str(error)
+        return None
+
     def describe_saving(members: list[Member]) -> str | None:
         return f"{member.address} is still saving" if members[0].info["rdb_bgsave_in_progress"] == "1" else None
 
-    wait_until_members([member.connection], describe_saving, SAVE_TIMEOUT_S)
-    member.connection.call("BGSAVE")
-    return (
-        wait_until_members([member.connection], describe_saving, SAVE_TIMEOUT_S)[0].info["rdb_last_bgsave_status"]
-        == "ok"
-    )
+    wait_for(try_to_start, SAVE_TIMEOUT_S)
+    [saved] = wait_until_members([member.connection], describe_saving, SAVE_TIMEOUT_S)
+    return saved.info["rdb_last_bgsave_status"] == "ok"
 
 
 def fail_over(topology: Topology, node_id: str, mode: str | None, *, allowed: Collection[Risk] = ()) -> Member:

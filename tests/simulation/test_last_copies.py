@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import signal
+from unittest.mock import patch
 
 import pytest
+from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
 from pyredis_cluster.admin.topology import read_topology
@@ -103,6 +105,21 @@ def test_del_node_does_not_count_on_the_files_of_a_stopped_primary(world: World)
     wait_for(world, lambda: len(last.core.nodes) == 4)
     with pytest.raises(LossRefused, match="only copy on disk"):
         remove(world, last, Risk.MAJORITY)
+
+
+@simulated(topology="cluster", replicas=2, persistence="rdb")
+def test_del_node_waits_for_a_save_that_starts_just_before_its_own(world: World) -> None:
+    primary, replica, _ = write_to_shard(world)
+    call, rivals, saves = AdminConnection.call, [["BGSAVE"]], primary.data.persistence.saves
+
+    def call_after_rival(connection: AdminConnection, *args: str) -> object:
+        if [*args] in rivals:
+            call(connection, *rivals.pop())
+        return call(connection, *args)
+
+    with patch.object(AdminConnection, "call", call_after_rival):
+        remove(world, replica)
+    assert not rivals and primary.data.persistence.saves == saves + 2
 
 
 def start_with_key(processes: SimulatedProcesses, **options: str) -> SimulatedServer:

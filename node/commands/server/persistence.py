@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pyredis_cluster.client.protocol.error_texts import SAVE_IN_PROGRESS
+
 from ...execution.client import Client
 from ...persistence.snapshots import ChildActiveError
 from ...protocol.errors import CommandError, SyntaxError_
@@ -9,7 +11,7 @@ from ...protocol.reply import OK, integer, simple
 from ...server.data_node import DataNode
 from ..components import node_command
 
-_IN_PROGRESS = CommandError("Background save already in progress")
+_IN_PROGRESS = CommandError(SAVE_IN_PROGRESS)
 _FAILED = CommandError("Failed to write the RDB file. Check the server log for details.")
 
 
