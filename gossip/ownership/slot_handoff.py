@@ -155,7 +155,9 @@ class SlotHandoff:
         for (source, target), offer in list(self._offers.items()):
             if not self._is_open(source, target, offer):
                 del self._offers[source, target]
-                self._outbox.persist_lazily()
+                # 1. This voter restarts without the claim. 2. The target stops. 3. The source returns with an old
+                # nodes.conf, and takes the slots back with this node's vote, although it has deleted their keys.
+                self._outbox.persist()
 
     def _still_unreleased(self, node_id: str, slots: int, agreed: bool) -> int:
         """Return the `slots` that the node may still serve. Its failure counts only if a majority knows the claim."""

@@ -104,6 +104,27 @@ def test_node_with_keys_starts_only_with_its_nodes_conf(world: World) -> None:
     assert world.list_primaries()[0].call("GET", "key") == b"1"
 
 
+@simulated(topology="cluster", shards=3, replicas=0, persistence="always")
+def test_voter_remembers_a_handoff_that_the_source_has_forgotten(world: World) -> None:
+    source, voter, target = world.nodes
+    slot = key_slot(b"b")
+    source.call("SET", "b", "moved")
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
+    wait_for(world, lambda: not voter.core.nodes[source.core.myself.id].owned >> slot & 1)
+    world.scheduler.sleep(0.02)
+    for node in world.nodes:
+        node.machine.cut_power()
+    disk = source.machine.disk
+    owning = [each for each in disk.overwritten[NODES_FILE] if b" 0-5460\n" in each]
+    put_file(disk, NODES_FILE, owning[-1])
+    for node in (source, voter):
+        node.start()
+    world.scheduler.sleep(2)
+    target.start()
+    settle(world)
+    assert target.call("GET", "b") == b"moved"
+
+
 @simulated(topology="cluster", replicas=2, persistence="always")
 def test_primary_that_returns_without_a_quorum_is_flushed_only_on_purpose(world: World) -> None:
     primary = world.nodes[0]
