@@ -301,6 +301,7 @@ class Replication:
         self.update_admission_checks()
         self.primary.update_admission_check()
         self.primary.open_backlog()
+        self._drop_cluster_epoch()
         if self._journal.has_local_writes:
             # Later writes may depend on them, so the AOF and other replicas need them too.
             self._journal.has_local_writes = False
@@ -310,6 +311,15 @@ class Replication:
         log.info("Setting secondary replication ID to %s, valid up to offset: %d. New replication ID is %s",
                  self.identity.replid2, self.identity.second_offset, self.identity.replid)  # fmt: skip
         log.info("MASTER MODE enabled")
+
+    def _drop_cluster_epoch(self) -> None:
+        """Keep a standalone primary's writes from counting as those of the cluster that its data has come from."""
+        # 1. A stale replica's files are served without the cluster, and their offset grows. 2. They return to it.
+        # 3. They seem to be the latest copy, and replace all others.
+        epoch = self._journal.epoch
+        if epoch.shard_id and not self._config.cluster_enabled:
+            epoch.clear()
+            self._journal.append_control(epoch.entry())
 
     def _accept_partial_transaction(self) -> None:
         """Clear the mark, in the files too, because a primary's data is authoritative."""
@@ -338,6 +348,7 @@ class Replication:
                 self._set_branches((Branch.of(self.identity.replid, loaded, Cause.START),))
             if self.guard.is_monitored:
                 self.primary.open_backlog()
+            self._drop_cluster_epoch()
             self._accept_partial_transaction()
             if self._journal.has_local_writes:  # Other replicas of the same history lack them.
                 self._journal.has_local_writes = False

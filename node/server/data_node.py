@@ -525,6 +525,7 @@ class DataNode(Server):
         try:
             await self.loader.load()
             self._protection.on_data_loaded(has_keys=any(map(len, self.keyspace.databases)))
+            self._require_cluster_mode_for_member()
         except DamageError as error:
             core = self._cluster and self._cluster.core
             if not (self.state.is_replica or (core and core.copies.holders(core.myself)[1:])):
@@ -536,6 +537,16 @@ class DataNode(Server):
         self.on_data_loaded()
         for hook in self._after_load:
             hook()
+
+    def _require_cluster_mode_for_member(self) -> None:
+        """Raise LoadError if a standalone server has loaded a cluster member's files, in that member's directory."""
+        path = self.config.cluster_config_file
+        if not self.config.cluster_enabled and self.journal.epoch.shard_id and HOST.exists(path):
+            raise LoadError(
+                f"The data files and {path} belong to a member of a cluster, so another node may be serving these "
+                "keys. Start this node with `cluster-enabled yes`. To serve the keys without the cluster, copy the "
+                "data files to a new directory."
+            )
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()

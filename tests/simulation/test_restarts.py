@@ -104,6 +104,45 @@ def test_node_with_keys_starts_only_with_its_nodes_conf(world: World) -> None:
     assert world.list_primaries()[0].call("GET", "key") == b"1"
 
 
+@pytest.mark.parametrize("command", [["FLUSHALL"], ["SET", "other", "x" * 1000]], ids=["flush", "write"])
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("persistence", ["rdb", "always"])
+@simulated(topology="cluster", replicas=2)
+def test_copy_that_has_run_standalone_does_not_replace_its_shard(
+    world: World, persistence: str, is_sync: bool, command: list[str]
+) -> None:
+    primary, _, node = world.nodes
+    for value in ("old", "new"):
+        primary.call("SET", "key", value)
+        if node.is_running:
+            settle(world)
+            node.call("SAVE")
+            node.machine.cut_power()
+    for each in world.nodes[:2]:
+        wait_for(world, lambda: each.data.journal.offset == primary.data.journal.offset)  # noqa: B023
+        each.call("SAVE")
+    for each in world.nodes:
+        each.machine.cut_power()
+    disk, arguments, node.may_exit = node.machine.disk, node.arguments, True
+    node.arguments = (*arguments, "--cluster-enabled", "no")
+    node.start()
+    wait_for(world, lambda: node.is_ready or not node.is_running)
+    assert not node.is_running
+    identity = read_file(disk, NODES_FILE)
+    put_file(disk, NODES_FILE, None)
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    node.call(*command)
+    node.call("SAVE")
+    node.machine.cut_power()
+    put_file(disk, NODES_FILE, identity)
+    node.arguments = arguments
+    for each in world.nodes:
+        each.start()
+    settle(world)
+    assert world.list_primaries()[0].call("GET", "key") == b"new"
+
+
 @simulated(topology="cluster", shards=3, replicas=0, persistence="always")
 def test_voter_remembers_a_handoff_that_the_source_has_forgotten(world: World) -> None:
     source, voter, target = world.nodes
