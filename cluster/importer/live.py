@@ -183,7 +183,7 @@ class LiveImport:
         if any(primary.key_count or read_libraries(primary).keys() - wanted.keys() for primary in target.primaries):
             raise OperatorError(
                 "the cluster has keys or functions, and importing a server needs an empty one. "
-                "Delete them with `call FLUSHALL` and `call FUNCTION FLUSH`."
+                "Delete them with FLUSHALL and FUNCTION FLUSH."
             )
 
     # Supervision

@@ -43,6 +43,7 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
 
     Options must come before the command. Exits with 1 on an error reply.
     """
+    _reject_late_options(command)
     args = [word.encode("utf-8", "surrogateescape") for word in command]
     database = target.database if database is None else database
     with Session(target.order_seeds(), target.access, database=database) as session:
@@ -59,6 +60,15 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
         click.echo(f"Ran on {session.address} only. For every node, use `{remedy}`.", err=True)
     if reply.is_error:
         sys.exit(1)
+
+
+def _reject_late_options(command: tuple[str, ...]) -> None:
+    """Otherwise `call del key --cluster other` would delete the key on the local cluster."""
+    context = click.get_current_context()
+    options = {name for each in context.command.get_params(context) for name in each.opts if name.startswith("--")}
+    for word in command:
+        if (name := word.partition("=")[0]) in options:
+            raise click.UsageError(f"{name} must come before the command. To send it as an argument, use `open`.")
 
 
 def _is_node_local(session: Session, args: list[bytes]) -> bool:
