@@ -68,6 +68,8 @@ class Manifest:
     """Why the catalog was left out."""
     key_counts: tuple[int, ...] = ()
     """The number of keys in each shard. The backups of 0.3.0 do not have it."""
+    database_key_counts: tuple[int, ...] = ()
+    """The number of keys in each database, up to the last one that has any."""
     cluster_id: str = ""
     """Like `cluster_name`, it is empty if the source had none."""
     cluster_name: str = ""
@@ -110,6 +112,7 @@ def read_manifest(directory: Location) -> Manifest:
         )
         return replace(
             manifest,
+            database_key_counts=tuple(map(int, fields.get("database_key_counts", ()))),
             cluster_id=fields.get("cluster_id", ""),
             cluster_name=fields.get("cluster_name", ""),
             addresses=tuple(fields.get("addresses", ())),
@@ -176,6 +179,7 @@ def take_backup(
             manifest = Manifest(time.time(), _save(started, writer, on_progress), unsharded, sequence, *catalog, counts)
             manifest = replace(
                 manifest,
+                database_key_counts=_count_by_database(primaries),
                 cluster_id=primaries[0].cluster_id,
                 cluster_name=primaries[0].cluster_name,
                 addresses=_list_addresses(seeds, primaries),
@@ -184,6 +188,11 @@ def take_backup(
     except OSError as error:
         raise OperatorError(f"cannot write the backup: {error}") from error
     return manifest
+
+
+def _count_by_database(primaries: Sequence[Member]) -> tuple[int, ...]:
+    last = max((index for primary in primaries for index in primary.keys_by_database), default=-1)
+    return tuple(sum(primary.keys_by_database.get(index, 0) for primary in primaries) for index in range(last + 1))
 
 
 def _list_addresses(seeds: Sequence[Address], primaries: Sequence[Member]) -> tuple[str, ...]:

@@ -68,7 +68,7 @@ def newest_backup(directory: Location, allowed: Collection[Risk] = ()) -> Locati
         raise OperatorError(f"{directory} has backups of several clusters. Name one. The newest of each are: {choices}")
     chosen, manifest = found[-1]
     if fuller := [path for path, each in found if not can_replace(manifest, each)]:
-        problem = f"the newest backup, {chosen}, lacks most keys of at least one shard of {fuller[-1]}"
+        problem = f"the newest backup, {chosen}, lacks most keys of a shard or a database of {fuller[-1]}"
         require_allowed([Loss(Risk.DATA, problem, "Name the backup that you want")], allowed)
     return chosen
 

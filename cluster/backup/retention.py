@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
-from itertools import pairwise
+from itertools import pairwise, zip_longest
 
 from pyredis_cluster.gossip.model.slot_set import range_mask
 
@@ -36,7 +36,7 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *
         elif old:
             kept.append(old)
             if is_needed:
-                reasons.append(f"{path} was kept, because the next backup lacks most keys of at least one shard")
+                reasons.append(f"{path} was kept, because the next backup lacks most keys of a shard or a database")
         else:
             reasons.append(f"{path} was kept, because its manifest cannot be read")
     if reasons:
@@ -59,10 +59,13 @@ def _find_losses(backups: Sequence[tuple[str, Manifest]]) -> dict[str, str]:
 
 
 def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
-    """Return whether `new` has at least a share of the data of each old shard.
+    """Return whether `new` has at least a share of the data of each old shard and database.
 
     Testing for an empty backup is not enough: a single shard may have returned empty, and clients keep writing to it.
     """
+    databases = zip_longest(new.database_key_counts, old.database_key_counts, fillvalue=0)
+    if any(count < share * old_count for count, old_count in databases):
+        return False
     has_counts = all(len(each.key_counts) == len(each.shards) for each in (new, old))
     before, after = (_measure_shards(each, in_keys=has_counts) for each in (old, new))
     # A manifest has no counts by slot. So if slots have moved, any one of those shards may have lost all that is gone.

@@ -65,6 +65,17 @@ def test_empty_server_displaces_a_backup_only_with_the_flag(
     assert is_backup(good) == ("--allow-backup-loss" in output) == (not flags)
 
 
+def test_last_backup_of_a_flushed_database_is_kept(processes: Processes, tmp_path: Path) -> None:
+    node, root = processes.node(), tmp_path / "backups"
+    node.call("MSET", "a", 1, "b", 2, "moved", 3)
+    node.call("MOVE", "moved", 1)
+    succeed("backup", root / "0Z", "--cluster", node.port)
+    node.call("EVAL", "redis.call('SELECT', 1) redis.call('FLUSHDB')", 0)
+    succeed("backup", root / "1Z", "--cluster", node.port)
+    with pytest.raises(LossRefused, match="0Z was kept"):
+        delete_old(root, 1)
+
+
 def test_jobs_that_start_in_the_same_second_each_take_a_backup(
     processes: Processes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
