@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import chain
 
 from pyredis_cluster.node.cluster.migration.job import Job, JobState
+from pyredis_cluster.node.execution.admission import Admission
 
 from ..machine.disk import File, OpenFile
 from ..timeline import Timeline
@@ -90,6 +91,8 @@ class Disks:
         config, aof = copy.data.config, copy.data.append_only
         if not config.appendonly or config.appendfsync == "everysec":
             return
+        if aof.is_waiting and not copy.data.context.admission.has(Admission.AOF_REBUILD):
+            return  # After CONFIG SET, "the AOF protects no write until that rewrite has finished".
         is_synced, is_working = config.appendfsync == "always", aof.is_on and not aof.error
         if is_working and version.is_write and not version.is_acknowledged:
             self._require(copy, version, is_synced=is_synced, action="acknowledged")
