@@ -65,7 +65,7 @@ def call(operator: Operator, target: Target, where: str | None, database: int | 
 def _reject_late_options(command: tuple[str, ...]) -> None:
     """Otherwise `call del key --cluster other` would delete the key on the local cluster."""
     context = click.get_current_context()
-    options = {name for each in context.command.get_params(context) for name in each.opts if name.startswith("--")}
+    options = {name for each in context.command.get_params(context) for name in each.opts if name.startswith("-")}
     for word in command:
         if (name := word.partition("=")[0]) in options:
             raise click.UsageError(f"{name} must come before the command. To send it as an argument, use `open`.")
