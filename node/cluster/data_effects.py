@@ -16,7 +16,7 @@ from ..replication.replication import Replication
 from .bus_report import FailoverTimeline
 from .driver import CoreDriver
 from .durability import Durability
-from .loaded_slots import claim_unassigned, list_unowned_slots, require_membership
+from .loaded_slots import claim_unassigned, list_unowned_slots
 from .local_data import LocalData
 from .routing import ClusterRouter
 
@@ -173,12 +173,9 @@ class DataEffects:
     def on_data_loaded(self) -> None:
         self.data.has_loaded = True
         core = self._core
-        if self._journal.epoch.shard_id:  # Redis's files have none, and may fill a new node.
-            require_membership(core, self._keyspace)
         core.on_data_loaded(
             self.driver.now_ms(), is_from_journal=self._config.appendonly and not self.data.is_damaged()
         )
-        self.durability.set_aside_if_misplaced()
         if core.myself.is_primary:
             if self.context.state.is_replica:
                 self._become_primary()

@@ -25,7 +25,6 @@ from ..protocol.errors import DOWN, CommandError
 from ..protocol.reply import OK
 from ..replication.replication import Replication
 from ..scripting.scripting import Scripting
-from ..storage.codecs.errors import LoadError
 from ..storage.journal.epoch import DataEpoch
 from .core_setup import CORE_DIRECTIVES
 from .critical import CORE_INPUT, CORE_SECTION
@@ -232,20 +231,6 @@ class Durability:
             self._journal.epoch, self.replication.offset
         )
         return is_redundant or self._set_aside.save_in_background(self._label_copy())
-
-    def set_aside_if_misplaced(self) -> None:
-        """Save loaded data that nodes.conf, which may be the older file, has no use for. Raises LoadError."""
-        core = self._core
-        is_foreign = self._journal.epoch.shard_id not in ("", core.myself.record.shard_id)
-        if is_foreign and len(core.nodes) > 1 and not core.is_serving():
-            try:
-                self.set_data_aside()
-            except OSError as error:
-                raise LoadError(
-                    "The data files belong to another shard than nodes.conf names, and cannot be set aside: "
-                    f"{error}. Check the free space and the permissions of the node's directory, and start the "
-                    "node again."
-                ) from error
 
     def set_aside_before_reset(self) -> None:
         """Save a replica's keys, which a reset drops, unless another node is known to have them.

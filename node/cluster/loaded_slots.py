@@ -1,4 +1,4 @@
-"""Reconcile the loaded keys with the slot map at startup (Redis: verifyClusterConfigWithData)."""
+"""Compare the loaded keys with nodes.conf at startup (Redis: verifyClusterConfigWithData)."""
 
 from __future__ import annotations
 
@@ -8,24 +8,39 @@ from collections.abc import Iterable
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.slot_set import mask_of
 
-from ..storage.codecs.errors import LoadError
+from ..execution.context import NodeContext
+from ..storage.codecs.errors import ForeignDataError
 from ..storage.keyspace.keyspace import Keyspace
 
 log = logging.getLogger("pyredis")
 
+FOREIGN_DATA_REMEDY = (
+    "Check `dir`, `cluster-enabled` and `cluster-config-file`. To start empty, move the data files away. To serve "
+    "these keys here, although their shard may be serving them too, start once with `cluster-allow-data-loss yes`"
+)
 
-def require_membership(core: ClusterCore, keyspace: Keyspace) -> None:
-    """Raise LoadError if nodes.conf names no cluster for the loaded keys, which a cluster's node has written."""
-    # 1. A's nodes.conf is lost, and its replica B takes over. 2. A starts alone, and claims the slots of its keys.
-    # 3. Clients still have A's address, so both A and B acknowledge writes to those slots.
-    is_new = len(core.nodes) == 1 and not core.myself.record.slots
-    if is_new and any(map(len, keyspace.databases)) and not core.config.allow_data_loss:
-        raise LoadError(
-            "The data files have a cluster's keys, but nodes.conf has been lost or names no cluster, so another node "
-            "may be serving those keys. Check `cluster-config-file`. To add this node again, move its data files "
-            "away and run `pyredis-cluster del-node` and `add-node`. To serve the keys as a separate cluster, start "
-            "once with `cluster-allow-data-loss yes`."
-        )
+
+def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
+    """Raise ForeignDataError if a shard has written the loaded keys, and this node is not one of its members.
+
+    Args:
+        context: The node, whose files have just been loaded. Redis's files name no shard, and may fill any node.
+        core: None for a standalone server. A standalone replica may follow a member, and so have its data.
+    """
+    # 1. B replaces A. 2. A starts alone, and serves its keys. 3. Clients still have A's address, so both take writes.
+    # Or: 1. A starts with the files of another shard. 2. A serves its slots as empty, and deletes the loaded keys.
+    shard_id = context.journal.epoch.shard_id
+    if not shard_id.strip("0") or context.config.cluster_allow_data_loss:  # 0.3.0 had zeros under Sentinel.
+        return
+    if core is None:
+        problem = "" if context.state.is_replica else "`cluster-enabled` is off"
+    elif len(core.nodes) == 1 and not core.myself.record.slots:
+        problem = f"{context.config.cluster_config_file} is new, or names no cluster"
+    else:
+        is_member = shard_id == core.myself.record.shard_id
+        problem = "" if is_member else f"{context.config.cluster_config_file} names another shard"
+    if problem and any(map(len, context.keyspace.databases)):
+        raise ForeignDataError(f"The data files have the keys of the cluster shard {shard_id[:8]}, but {problem}")
 
 
 def list_unowned_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:

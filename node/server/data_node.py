@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from functools import partial
 
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 
@@ -22,6 +23,7 @@ from ..cluster.driver import CoreDriver
 from ..cluster.durability import Durability
 from ..cluster.fence import Fence
 from ..cluster.gateway.gateway import Gateway
+from ..cluster.loaded_slots import FOREIGN_DATA_REMEDY, require_own_data
 from ..cluster.local_data import LocalData
 from ..cluster.migration.migrations import Migrations
 from ..cluster.nodes_file import NodesFile
@@ -61,7 +63,7 @@ from ..protocol.errors import CommandError
 from ..replication.replication import Replication, Shard
 from ..scripting.running import ScriptRunner
 from ..scripting.scripting import Scripting
-from ..storage.codecs.errors import DamageError, LoadError
+from ..storage.codecs.errors import DamageError, ForeignDataError, LoadError
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.metadata import Changes, Entries
 from .base import Server
@@ -522,14 +524,14 @@ class DataNode(Server):
     # Running
 
     async def load(self) -> None:
+        core = self._cluster.core if self._cluster else None
         try:
-            await self.loader.load()
+            await self.loader.load(partial(require_own_data, self.context, core))
             self._protection.on_data_loaded(has_keys=any(map(len, self.keyspace.databases)))
-            self._require_cluster_mode_for_member()
-        except DamageError as error:
-            core = self._cluster and self._cluster.core
+        except (DamageError, ForeignDataError) as error:
             if not (self.state.is_replica or (core and core.copies.holders(core.myself)[1:])):
-                remedy = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
+                repair = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
+                remedy = repair if isinstance(error, DamageError) else FOREIGN_DATA_REMEDY
                 raise LoadError(f"{str(error).rstrip('.')}. {remedy}. Exiting.") from error
             self.loader.discard_damaged(error)
         self.heap.purge()  # Decoding a large collection takes several times its final size.
@@ -537,16 +539,6 @@ class DataNode(Server):
         self.on_data_loaded()
         for hook in self._after_load:
             hook()
-
-    def _require_cluster_mode_for_member(self) -> None:
-        """Raise LoadError if a standalone server has loaded a cluster member's files, in that member's directory."""
-        path = self.config.cluster_config_file
-        if not self.config.cluster_enabled and self.journal.epoch.shard_id and HOST.exists(path):
-            raise LoadError(
-                f"The data files and {path} belong to a member of a cluster, so another node may be serving these "
-                "keys. Start this node with `cluster-enabled yes`. To serve the keys without the cluster, copy the "
-                "data files to a new directory."
-            )
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()

@@ -27,7 +27,7 @@ from ..protocol.errors import CommandError, LoadingError
 from ..replication.lineage import LINEAGE_AUX
 from ..replication.replication import Replication
 from ..scripting.functions import Functions, Policy
-from ..storage.codecs.errors import DamageError, LoadError, RdbFormatError
+from ..storage.codecs.errors import LoadError, RdbFormatError
 from ..storage.keyspace import metadata
 
 log = logging.getLogger("pyredis")
@@ -125,8 +125,10 @@ class Loader:
         commands = CHECK_ANY if self.rejects_all_commands else CHECK_NOT_LOADING
         self.context.admission.toggle(Admission.LOADING, commands, _reject, on=load is not None)
 
-    async def load(self) -> None:
+    async def load(self, check_owner: Callable[[], None]) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
+
+        `check_owner` is called once the keys are loaded, and before any file is changed. It may raise LoadError.
 
         Raises:
             LoadError: If a file is unreadable or corrupt. The node then counts as loading until it exits, so that
@@ -143,7 +145,7 @@ class Loader:
         except SnapshotIsLaterError:
             self._clear()
             self._set_loading(self._file_load())
-            await self.load()
+            await self.load(check_owner)
             return
         except (OSError, RdbFormatError) as error:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
@@ -152,6 +154,7 @@ class Loader:
         if isinstance(load, FileLoad):
             self.context.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
+        check_owner()
         self._replace_older_file(load)
         self._set_loading(None)
         self.persistence.reset_changes(0)
@@ -159,7 +162,7 @@ class Loader:
         log.info("DB loaded from %s: %.3f seconds", source, (HOST.monotonic_ns() - started_ns) / 1e9)
         self._restore_history(load)
 
-    def discard_damaged(self, error: DamageError) -> None:
+    def discard_damaged(self, error: LoadError) -> None:
         """Go on without any data. The files stay until a full sync, so that a restart finds the damage again."""
         log.warning("%s. This node serves nothing until it has a good copy from another.", str(error).rstrip("."))
         self.context.state.is_damaged = True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -104,6 +105,39 @@ def test_node_with_keys_starts_only_with_its_nodes_conf(world: World) -> None:
     assert world.list_primaries()[0].call("GET", "key") == b"1"
 
 
+@pytest.mark.parametrize("replicas", [0, 1])
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("persistence", ["rdb", "always"])
+@simulated(topology="cluster", shards=2)
+def test_shards_with_swapped_data_serve_nothing_and_lose_nothing(
+    world: World, persistence: str, is_sync: bool, replicas: int
+) -> None:
+    def restart_with_swapped_data() -> None:
+        for pair in zip(world.nodes[::2], world.nodes[1::2], strict=True):
+            for node in pair:
+                node.process.terminate(signal.SIGKILL)
+            directories = [node.machine.disk.find(DATA_DIRECTORY) for node in pair]
+            files = [{name: each.entries.get(name) for name in ("dump.rdb", "appendonlydir")} for each in directories]
+            for directory, changes in zip(directories, reversed(files), strict=True):
+                directory.change(changes)
+        for node in world.nodes:
+            node.may_exit = True
+            node.start()
+
+    for node, key in zip(world.nodes, "ba", strict=False):
+        node.call("SET", key, 1)
+    settle(world)
+    for node in world.nodes:
+        wait_for(world, lambda: not node.data.persistence.child_active)  # noqa: B023
+        node.call("SAVE")
+    restart_with_swapped_data()
+    world.scheduler.sleep(10)
+    assert not any(node.is_ready and b"cluster_is_leader:1" in node.call("INFO", "cluster") for node in world.nodes)
+    restart_with_swapped_data()
+    settle(world)
+    assert [node.call("DBSIZE") for node in world.nodes] == [1] * len(world.nodes)
+
+
 @pytest.mark.parametrize("command", [["FLUSHALL"], ["SET", "other", "x" * 1000]], ids=["flush", "write"])
 @pytest.mark.parametrize("is_sync", [False, True])
 @pytest.mark.parametrize("persistence", ["rdb", "always"])
@@ -123,19 +157,17 @@ def test_copy_that_has_run_standalone_does_not_replace_its_shard(
         each.call("SAVE")
     for each in world.nodes:
         each.machine.cut_power()
-    disk, arguments, node.may_exit = node.machine.disk, node.arguments, True
+    arguments, node.may_exit = node.arguments, True
     node.arguments = (*arguments, "--cluster-enabled", "no")
     node.start()
     wait_for(world, lambda: node.is_ready or not node.is_running)
     assert not node.is_running
-    identity = read_file(disk, NODES_FILE)
-    put_file(disk, NODES_FILE, None)
+    node.arguments += ("--cluster-allow-data-loss", "yes")
     node.start()
     wait_for(world, lambda: node.is_ready)
     node.call(*command)
     node.call("SAVE")
     node.machine.cut_power()
-    put_file(disk, NODES_FILE, identity)
     node.arguments = arguments
     for each in world.nodes:
         each.start()

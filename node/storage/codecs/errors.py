@@ -25,3 +25,7 @@ class DamageError(LoadError):
         self.path = path
         self.offset = offset
         super().__init__(f"{path} is damaged{f' at offset {offset}' if offset else ''}: {reason}")
+
+
+class ForeignDataError(LoadError):
+    """The files are intact, but belong to a shard of which this node is no member."""

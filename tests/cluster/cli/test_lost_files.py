@@ -26,10 +26,10 @@ def find_kept(output: str) -> Path:
 def test_files_of_a_removed_replica_still_have_its_keys(processes: Processes, tmp_path: Path, appendonly: str) -> None:
     _, replica = create("--nodes", 2, "--set", f"appendonly={appendonly}")
     assert run("open", answer="set k kept\nwait 1 0\n").exit_code == 0
-    copy = shutil.copytree(
-        find_kept(succeed("del-node", replica)), tmp_path / "copy", ignore=shutil.ignore_patterns("nodes.conf")
+    copy = shutil.copytree(find_kept(succeed("del-node", replica)), tmp_path / "copy")
+    assert (
+        processes.node(dir=str(copy), appendonly=appendonly, cluster_allow_data_loss="yes").call("GET", "k") == b"kept"
     )
-    assert processes.node(dir=str(copy), appendonly=appendonly).call("GET", "k") == b"kept"
 
 
 def test_scale_keeps_set_aside_copies() -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import deepcopy
+from functools import partial
 
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 from pyredis_cluster.gossip.model.member import Removal
@@ -188,7 +189,7 @@ def old_nodes_conf(run: Injection) -> Steps:
     """
     node = _stop_one(run, run.world.data_nodes)
     disk = node.machine.disk
-    current = _parse(read_file(disk, NODES_FILE))
+    current = _parse(original := read_file(disk, NODES_FILE))
     earlier = {content: _parse(content) for content in disk.overwritten[NODES_FILE][-30:]}
     last_records = {*current.removals} - {*_list_saved_removals(it for it in run.world.data_nodes if it is not node)}
     usable = [
@@ -197,11 +198,25 @@ def old_nodes_conf(run: Injection) -> Steps:
         if each.my_id == current.my_id and len(each.records) > 2 and last_records <= {*each.removals}
     ]
     _replace(run, node, NODES_FILE, {"old": usable if len(current.records) > 2 else []})
-    if _parse(read_file(disk, NODES_FILE)).last_vote_epoch < current.last_vote_epoch:
+    restored = _parse(read_file(disk, NODES_FILE))
+    if restored.last_vote_epoch < current.last_vote_epoch:
         node.forgotten_epoch = max(node.forgotten_epoch, current.last_vote_epoch)
     node.forgotten_promises.update(current.promises.values())
     yield
+    if restored.records[current.my_id].shard_id != current.records[current.my_id].shard_id:
+        yield from _start_in_another_shard(run, node, partial(put_file, disk, NODES_FILE, original))
     node.start()
+
+
+def _start_in_another_shard(run: Injection, node: Node, undo: Callable[[], None]) -> Steps:
+    """Start a node whose nodes.conf does not match its data. If it rejects the data, the operator steps in."""
+    last_ready_s, node.may_exit = node.ready_s, True
+    node.start()
+    yield
+    if node not in run.world.retired and (node.ready_s == last_ready_s or node.data.state.is_damaged):
+        run.hit(node, detail="is undone")
+        node.machine.cut_power()
+        undo()
 
 
 def start_as_duplicate(run: Injection, originals: Sequence[Node]) -> Steps:
