@@ -199,6 +199,9 @@ def protect_saved_key(world: World, *change: str) -> Node:
     return replica
 
 
+ANY_SHARDS_DATA = "--cluster-allow-data-loss", "yes"
+
+
 def lose_both_files(node: Node) -> None:
     node.machine.cut_power()
     for path in (CATALOG_FILE, NODES_FILE):
@@ -225,7 +228,7 @@ def test_protected_keys_need_a_password_without_the_catalog(world: World, loss: 
         node.call("CLUSTER", "RESET")
     else:
         node.arguments += ["--cluster-enabled", "no"]
-    assert not can_restart(world, node)
+    assert not can_restart(world, node, *ANY_SHARDS_DATA)
     assert can_restart(world, node, "--requirepass", "secret") and node.call("DBSIZE") == 1
     assert not can_restart(world, node, "--requirepass", "")
 
@@ -251,7 +254,7 @@ def test_protection_ends_with_the_password_or_the_keys(world: World, removed: st
     else:
         put_file(node.machine.disk, "/data/dump.rdb", None)
     lose_both_files(node)
-    assert can_restart(world, node)
+    assert can_restart(world, node, *ANY_SHARDS_DATA)
     assert read_file(node.machine.disk, "/data/dump.rdb.protected") is None
 
 

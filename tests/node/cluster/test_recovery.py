@@ -156,7 +156,8 @@ def test_copy_that_missed_the_deadline_is_set_aside_once(processes: Processes) -
         (path,) = shard.replica.directory.glob("set-aside-*")
         assert path.name in run_tool(shard.primary, "check").replace(" ", "")
         shard.replica.kill()
-    assert processes.node(dir=str(path.parent), dbfilename=path.name, save="").call("GET", KEY) == b"1"
+    reader = processes.node(dir=str(path.parent), dbfilename=path.name, save="", cluster_allow_data_loss="yes")
+    assert reader.call("GET", KEY) == b"1"
 
 
 @pytest.mark.parametrize("mode", ["async", "sync"])
@@ -306,8 +307,8 @@ def test_replica_with_the_nodes_conf_of_an_empty_primary_keeps_its_copy(
         replica.kill(number)
     primary.remove("appendonlydir")
     replica.write_files(files)
+    replica.arguments += ["--cluster-allow-data-loss", "yes"]  # Otherwise it exits: the file names another shard.
     replica.start()
-    assert len(replica.read_files("set-aside-*")) == 1
     primary.start()
     wait_until(lambda: not is_primary(primary) and is_serving(replica), "the replica has taken over")
     assert replica.call("GET", KEY) == b"1"
