@@ -140,6 +140,7 @@ class Copy:
         ceded_slots: Those that the target of a handoff has taken from it.
         proposal: The last in-sync set that it has sent to the voters.
         link: Its link to a primary when its role was last observed.
+        upstream: The process that its link last got in sync with. Another one may have that address by now.
         chosen_link: The link that an operator has asked for with REPLICAOF, until that link is in sync.
     """
 
@@ -164,6 +165,8 @@ class Copy:
         self.ceded_slots: set[int] = set()
         self.proposal: SyncSet | None = None
         self.link: PrimaryLink | None = None
+        self.is_link_up = False
+        self.upstream: Copy | None = None
         self.chosen_link: PrimaryLink | None = None
         self.reports: dict[str, Report | None] = {}
         self.failed_ids: set[str] = set()
@@ -172,6 +175,11 @@ class Copy:
 
     def __repr__(self) -> str:
         return self.node.name
+
+    def find_primary(self, copies: dict[Node, Copy]) -> Copy | None:
+        """Return the copy at the address that this replica follows."""
+        link = self.data.replication.link
+        return next((each for node, each in copies.items() if link and node.address.port == link.port), None)
 
     @property
     def is_loaded(self) -> bool:

@@ -332,10 +332,10 @@ class SentinelRules(Rules):
         self._restarts.clear()
 
     def check_full_sync(self, copy: Copy, before: Candidates) -> None:
-        source = copy
+        source = copy.find_primary(self._copies) or copy
         for _ in self._copies:
-            if link := source.data.replication.link:
-                source = next((each for each in self._copies.values() if each.node.address.port == link.port), source)
+            if source.data.replication.link:
+                source = source.upstream or source
         if source.is_chosen or copy.chosen_link is copy.data.replication.link:
             # "An operator chooses with `REPLICAOF`". No Sentinel can promote the old data any more.
             for reports in (*self._asked.values(), *(each.reports for each in self._selections.values())):

@@ -257,6 +257,9 @@ class Truth:
         data, copy.link = copy.data, copy.data.replication.link
         if (shard := self._shards[self.rules.find_shard_id(data)]) is not copy.shard:
             self._join(copy, shard)
+        if data.replication.link_up and not copy.is_link_up:
+            copy.upstream = copy.find_primary(self._latest)
+        copy.is_link_up = data.replication.link_up
         if not copy.is_primary:
             copy.has_been_replica, copy.has_handed_over, copy.is_chosen = True, False, False
             if data.replication.link_up:
