@@ -334,7 +334,7 @@ class LaunchedCluster:
         }
         if writes:
             saved = Holding(Catalog().apply(Change(1, "", writes)))
-            store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved)
+            store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved, is_alone=True)
 
     def remove_node(self, node: LaunchedNode) -> Path:
         """Stop a node that has left the cluster, and return where its files are kept until `destroy`."""

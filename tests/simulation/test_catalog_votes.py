@@ -202,6 +202,22 @@ def protect_saved_key(world: World, *change: str) -> Node:
 ANY_SHARDS_DATA = "--cluster-allow-data-loss", "yes"
 
 
+@three_nodes
+def test_catalog_from_before_a_join_does_not_become_the_clusters(world: World) -> None:
+    members, node = [*world.data_nodes], world.create_data_node()
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    node.call("CATALOG", "CREATE")
+    node.call("CATALOG", "SET", "slowlog-max-len", 1000)
+    own = read_file(node.machine.disk, CATALOG_FILE)
+    add(world, node, members)
+    node.machine.cut_power()
+    put_file(node.machine.disk, CATALOG_FILE, own)
+    node.start()
+    world.scheduler.sleep(3)
+    assert {each.data.config.slowlog_max_len for each in world.data_nodes} == {128}
+
+
 def lose_both_files(node: Node) -> None:
     node.machine.cut_power()
     for path in (CATALOG_FILE, NODES_FILE):

@@ -27,22 +27,31 @@ def _checksum(data: bytes) -> bytes:
 
 def read_saved(path: PurePath) -> Holding:
     """Read the file, or raise OSError, or ValueError if it is damaged."""
+    return _read(path)[0]
+
+
+def _read(path: PurePath) -> tuple[Holding, bool]:
     header, _, data = HOST.read_file(path).partition(b"\n")
     if header != _checksum(data):
         raise ValueError("wrong checksum")
-    catalog, _, _, epoch, proposal, *_ = unpack(data)  # Version 0.3.0 used the other two fields.
-    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal))
+    catalog, _, _, epoch, proposal, *more = unpack(data)  # Version 0.3.0 used the other two fields.
+    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal)), more[:1] == [True]
 
 
 class CatalogStore:
-    """`saved` is always on disk. The constructor raises ConfigFileError if the file is unreadable or damaged."""
+    """The catalog's file. The constructor raises ConfigFileError if the file is unreadable or damaged.
+
+    Attributes:
+        saved: What is on disk.
+        was_alone: Whether the node knew no other node when it saved that.
+    """
 
     def __init__(self, nodes_file: str) -> None:
         self._path = TrackedPath(nodes_file + SUFFIX)
         try:
-            self.saved = read_saved(self._path.locate())
+            self.saved, self.was_alone = _read(self._path.locate())
         except FileNotFoundError:
-            self.saved = Holding()
+            self.saved, self.was_alone = Holding(), False
         except (OSError, ValueError) as error:
             raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {DAMAGE_REMEDY}") from None
 
@@ -55,9 +64,9 @@ class CatalogStore:
                 f"voted for version {accepted.version + bool(accepted.proposal_epoch)}. {DAMAGE_REMEDY}"
             )
 
-    def save(self, saved: Holding) -> None:
+    def save(self, saved: Holding, *, is_alone: bool = False) -> None:
         """Replace the contents, or raise OSError."""
         if saved != self.saved:
-            data = pack((saved.catalog, (), 0, saved.epoch, saved.proposal))
+            data = pack((saved.catalog, (), 0, saved.epoch, saved.proposal, is_alone))
             write_atomically(self._path.locate(), [_checksum(data), b"\n", data], mode=0o600)
-            self.saved = saved
+            self.saved, self.was_alone = saved, is_alone
