@@ -284,6 +284,10 @@ class PrimarySide:
         waiting = self.waiting_replicas()
         if not waiting or self.full_sync is not None or self._replication.persistence.child_active:
             return
+        # 1. A transfer ends while a script is busy. 2. The next snapshot has the script's first writes, at the offset
+        # from before them. 3. The stream repeats those writes. So `cron` starts that snapshot instead.
+        if self._journal.held is not None:
+            return
         config = self._config
         enough = config.repl_diskless_sync_max_replicas
         takes_stream = all(link.accepts_eof for link in waiting)

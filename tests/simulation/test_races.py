@@ -240,3 +240,23 @@ def test_manual_failover_that_has_not_caught_up_ends_with_its_primary(world: Wor
         primary.process.terminate(signal.SIGKILL)
         wait_for(world, lambda: not (lagging.data.state.is_replica and sibling.data.state.is_replica))
     assert sibling.call("GET", "b") == b"1"
+
+
+@simulated(topology="standalone", replicas=2, directives={"busy-reply-threshold": 1, "repl-diskless-sync": "yes"})
+def test_full_sync_does_not_start_inside_a_busy_script(world: World) -> None:
+    primary, *replicas = world.nodes
+    for node in replicas:
+        node.call("REPLICAOF", "NO", "ONE")
+        node.call("SET", "own", 1)
+    primary.call("SET", "count", 0)
+    primary.call("CONFIG", "SET", "rdb-key-save-delay", 100_000, "repl-timeout", 60)
+    for count, node in enumerate(replicas):
+        node.call("REPLICAOF", primary.address.host, primary.address.port)
+        wait_for(world, lambda: primary.data.replication.primary.full_sync)
+        wait_for(world, lambda: len(primary.data.replication.primary.waiting_replicas()) == count)  # noqa: B023
+    primary.machine.call_cost_ns *= 3000
+    script = "for i = 1, 20 do redis.call('INCR', KEYS[1]) for j = 1, 100000 do end end"
+    primary.call("EVAL", script, 1, "count", timeout_ms=60_000)
+    primary.machine.call_cost_ns //= 3000
+    settle(world)
+    assert [node.call("GET", "count") for node in world.nodes] == [b"20"] * 3
