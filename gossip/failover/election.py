@@ -268,8 +268,7 @@ class Election:
         that, because the sibling's first attempts can fail. The wait ends after YIELD_MS, because the sibling may be
         unable to reach the voters. That time starts again while this replica reaches no majority either.
         """
-        better = [copy for copy in self._rivals() if copy.is_better_than(self._copies.describe(self._myself, primary))]
-        if not better:
+        if not (better := self._list_better_copies(primary)):
             self._yielding_since_ms = NEVER
             return False
         reachable = sum(not voter.failed and not self._detector.evidence(voter) for voter in self._view.voters())
@@ -277,9 +276,17 @@ class Election:
             self._yielding_since_ms = self._clock.now_ms
         if self._clock.has_waited(self._yielding_since_ms, YIELD_MS):
             return False
-        for copy in better:
-            self._detector.probe(self._view.nodes[copy.node_id])
+        for node in better:
+            self._detector.probe(node)
         return True
+
+    def _list_better_copies(self, primary: ClusterNode) -> list[ClusterNode]:
+        if primary.failed or self._manual is not None:
+            mine = self._copies.describe(self._myself, primary)
+            return [self._view.nodes[copy.node_id] for copy in self._rivals() if copy.is_better_than(mine)]
+        # 1. The restarted primary nominates this replica while C is marked FAIL. 2. C returns with later data.
+        others = (node for node in self._copies.holders(primary) if node not in (primary, self._myself))
+        return [node for node in others if not node.failed and node.position > self._copies.position()]
 
     def _become_waiting(self, primary: ClusterNode) -> None:
         wait_ms = 0.0

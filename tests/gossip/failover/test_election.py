@@ -312,6 +312,17 @@ def test_restarted_primary_is_replaced_only_by_the_copy_that_it_has_nominated() 
     assert bench.sent(Kind.AUTH_REQUEST)
 
 
+@pytest.mark.parametrize(("offset", "wins"), [(100, True), (101, False)])
+def test_nominated_replica_yields_to_later_data_that_returns_during_the_vote(offset: int, wins: bool) -> None:
+    bench = members(2)
+    bench.core.merge(record(1, version=9, slots=SLOTS, config_epoch=1, flags=BEHIND))
+    bench.receive(1, Kind.NOMINATE, 1, 1, 100)
+    assert bench.sent(Kind.AUTH_REQUEST)
+    bench.receive(3, Kind.GOSSIP, offset=offset)
+    elect(bench, 4, 5)
+    assert bool(of_type(bench.effects(), BecomePrimary)) is wins
+
+
 def test_replica_with_more_data_starts_once_it_knows_its_siblings_offset() -> None:
     bench = members(2)
     fail_primary(bench)
