@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing
 from dataclasses import replace
-from functools import partial
 
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 
@@ -184,6 +183,7 @@ class DataNode(Server):
             aof,
             self.replication,
             self.create_replay_client,
+            check_owner=lambda: require_own_data(context, self._cluster.core if self._cluster else None),
             rejects_all_commands=self._protection.is_exposed,
         )
         self.migrate_links = MigrateLinks(self.connector)
@@ -528,11 +528,11 @@ class DataNode(Server):
     # Running
 
     async def load(self) -> None:
-        core = self._cluster.core if self._cluster else None
         try:
-            await self.loader.load(partial(require_own_data, self.context, core))
+            await self.loader.load()
             self._protection.on_data_loaded(has_keys=any(map(len, self.keyspace.databases)))
         except (DamageError, ForeignDataError) as error:
+            core = self._cluster and self._cluster.core
             if not (self.state.is_replica or (core and core.copies.holders(core.myself)[1:])):
                 repair = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
                 remedy = repair if isinstance(error, DamageError) else FOREIGN_DATA_REMEDY

@@ -46,6 +46,8 @@ class Loader:
     append_only: AppendOnlyFile
     replication: Replication
     create_client: Callable[[], Client]
+    check_owner: Callable[[], None]
+    """Called once the keys are loaded, and before any file is changed. It may raise LoadError."""
     rejects_all_commands: bool
     """Set if the node may have to refuse the data. During the load, a stranger could otherwise set its own password."""
 
@@ -125,10 +127,8 @@ class Loader:
         commands = CHECK_ANY if self.rejects_all_commands else CHECK_NOT_LOADING
         self.context.admission.toggle(Admission.LOADING, commands, _reject, on=load is not None)
 
-    async def load(self, check_owner: Callable[[], None]) -> None:
+    async def load(self) -> None:
         """Load the files chosen by `prepare` into the empty keyspace, yielding to other tasks between steps.
-
-        `check_owner` is called once the keys are loaded, and before any file is changed. It may raise LoadError.
 
         Raises:
             LoadError: If a file is unreadable or corrupt. The node then counts as loading until it exits, so that
@@ -145,7 +145,7 @@ class Loader:
         except SnapshotIsLaterError:
             self._clear()
             self._set_loading(self._file_load())
-            await self.load(check_owner)
+            await self.load()
             return
         except (OSError, RdbFormatError) as error:
             log.warning("%s: %s. Terminating server after rdb file reading failure.", self.persistence.rdb_path, error)
@@ -154,7 +154,7 @@ class Loader:
         if isinstance(load, FileLoad):
             self.context.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
-        check_owner()
+        self.check_owner()
         self._replace_older_file(load)
         self._set_loading(None)
         self.persistence.reset_changes(0)
