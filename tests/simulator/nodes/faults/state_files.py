@@ -135,7 +135,8 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
     if is_rejected and node not in run.world.retired and read_file(disk, path) == wrong:
         run.hit(node, detail="is undone")
         node.machine.cut_power()
-        put_file(disk, path, original)
+        with suppress(FileNotFoundError):  # Another fault has emptied the disk.
+            put_file(disk, path, original)
     node.start()
 
 
