@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ...replication.lineage import Conflict
+from ...replication.lineage import Conflict, Lineage
 from ...replication.restart_guard import HELLO_CHANNEL
 from .context import Context
 from .effects import Event, RunScript
@@ -29,6 +29,7 @@ class Group:
 
     Attributes:
         config_epoch: The epoch of the failover that chose `primary`. The highest one wins among Sentinels.
+        served: The history that `primary` had when this Sentinel last saw it serve. A restart does not change it.
     """
 
     def __init__(
@@ -37,6 +38,7 @@ class Group:
         self.name = name
         self.settings = settings
         self.config_epoch = 0
+        self.served = Lineage()
         self.primary = DataServer(context, self, address)
         self.replicas: list[DataServer] = []
         self.peers: dict[str, Peer] = {}
@@ -96,7 +98,7 @@ class Group:
         """Record the result of a failover, of which this Sentinel was the "leader" or an "observer"."""
         old = self.primary
         self.replicas = [node for node in (*self.replicas, old) if node is not new]
-        self.primary, self.config_epoch = new, config_epoch
+        self.primary, self.config_epoch, self.served = new, config_epoch, Lineage()
         self._context.is_saved = False
         for node in self.nodes:
             node.role_since_ms = self._context.now_ms
@@ -120,6 +122,8 @@ class Group:
         if report.upstream is not None:
             self._hosts.resolve(report.upstream)  # `DataServer.follows` needs its IP.
         if node is self.primary:
+            if report.is_primary and not (report.is_loading or self.is_primary_behind):
+                self.served = report.lineage
             self.discover_replicas()
             for replica in self.replicas if previous.run_id not in ("", report.run_id) else ():
                 replica.refresh()

@@ -176,6 +176,8 @@ class _Standing(NamedTuple):
     """A Sentinel has chosen this history since the two have parted."""
     has_primarys_failover: bool
     """If both have a failover, this Sentinel's own primary has the later one."""
+    served_offset: int
+    """How much it has of what this Sentinel has seen the primary serve. A data file may be older than that choice."""
     is_in_use: bool
     length: int
 
@@ -192,6 +194,7 @@ def _find_trunk(group: Group) -> Lineage:
         return _Standing(
             has_failover=has_failover,
             has_primarys_failover=has_failover and node is group.primary,
+            served_offset=node.report.lineage.find_shared_offset(group.served),
             is_in_use=_is_in_use(group, node, rival),
             length=_measure_without_strays(group, node, rival),
         )

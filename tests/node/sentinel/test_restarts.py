@@ -612,3 +612,31 @@ def test_stray_does_not_win_by_restarting_again(world: World) -> None:
     settle(world)
     assert stray.call("KEYS", "*") == [b"later"]
     assert has_set_aside(stray, b"stray")
+
+
+@simulated(
+    topology="sentinel", replicas=2, persistence="rdb", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
+)
+def test_chosen_stray_wins_with_a_snapshot_from_before_the_choice(world: World) -> None:
+    """The snapshot does not show that a Sentinel has adopted the stray's writes. Only that Sentinel knows."""
+    (first, chosen, other), [sentinel] = world.data_nodes, world.sentinels
+    chosen.call("REPLICAOF", "NO", "ONE")
+    first.call("SET", "abandoned", "x" * 10_000)
+    chosen.call("SET", "adopted", 1)
+    wait_for(world, lambda: other.call("GET", "abandoned"))
+    for node in world.data_nodes:
+        node.call("SAVE")
+    follow(other, chosen)
+    follow(first, chosen)
+    assert world.timeline.wait_for_line("+failover-end", 120)
+    settle(world)
+    assert sentinel.monitor.group.primary.address.port == chosen.address.port
+    sentinel.process.freeze()
+    for node in world.data_nodes:
+        kill(node)
+    for node in (chosen, other, first):
+        start(world, node)
+    sentinel.process.thaw()
+    assert world.timeline.wait_for_line("+failover-end", 120)
+    assert sentinel.monitor.group.primary.address.port == chosen.address.port
+    assert chosen.call("KEYS", "*") == [b"adopted"]
