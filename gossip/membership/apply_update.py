@@ -68,7 +68,7 @@ class RumorHandler:
             self._on_delta(node, rumor, sender)
         elif kind == RumorKind.NOTICE:
             if node is None or node.record.version < rumor[2]:
-                self._membership.schedule_sync(sender)
+                self._membership.fetch_record(node, sender)
         elif node is None or node.record.version != rumor[2]:
             return
         elif kind == RumorKind.FAIL:
@@ -86,7 +86,7 @@ class RumorHandler:
             return
         record = apply_delta(node.record, rumor) if node is not None else None
         if node is None or record is None:
-            self._membership.schedule_sync(sender)
+            self._membership.fetch_record(node, sender)
             return
         node.delta = (record.version, rumor)
         self._merger.merge(record)

@@ -36,8 +36,8 @@ SYNC_INTERVAL_MS = 400
 SYNC_INTERVAL_MAX_MS = 2000
 SYNC_PER_MEMBER_MS = 10
 """A sync takes O(members) time, so a large cluster has them less often."""
-HANDOFF_SYNC_INTERVAL_MS = 50
-"""Writes are paused during a handoff, and a claim of fragmented slots may arrive only with a sync."""
+URGENT_SYNC_INTERVAL_MS = 50
+"""A claim of fragmented slots may need a sync. Until then, a handoff pauses writes and a failover loses them."""
 MISMATCHES_BEFORE_SYNC = 2
 """Digests differ briefly after every change, so a single mismatch starts no sync."""
 _INVITER_VIEW = Struct("!20s60pQQ?")
@@ -93,15 +93,17 @@ class Membership:
         self._rejected_nonce: int | None = None
         self._invitation: _Invitation | None = None
         self._mismatches = 0
-        self._next_sync_at_ms = self._next_handoff_sync_at_ms = clock.now_ms
+        self._urgent_peer: ClusterNode | None = None
+        self._next_sync_at_ms = self._next_urgent_sync_at_ms = clock.now_ms
 
     def deadline_ms(self) -> float:
-        if not self._handshakes:
-            return inf
-        return min(handshake.repeat_at_ms for handshake in self._handshakes.values())
+        sync_at_ms = inf if self._urgent_peer is None else self._next_urgent_sync_at_ms
+        return min([sync_at_ms, *(handshake.repeat_at_ms for handshake in self._handshakes.values())])
 
     def tick(self) -> None:
         now_ms = self._clock.now_ms
+        if self._urgent_peer is not None:
+            self.schedule_sync(self._urgent_peer)
         for address, handshake in list(self._handshakes.items()):
             if self._is_accepted(handshake):
                 del self._handshakes[address]
@@ -339,11 +341,21 @@ class Membership:
             self.schedule_sync(sender)
         return False
 
+    def fetch_record(self, subject: ClusterNode | None, sender: ClusterNode) -> None:
+        """Sync with the sender of a rumor that announces a record of `subject`, but does not contain it."""
+        # 1. B replaces A, and its slots fit into no datagram. 2. A has just synced, and skips this sync.
+        # 3. A still reaches a majority, so it acknowledges writes that B never gets.
+        if subject is not None and subject.record.shard_id == self._myself.record.shard_id:
+            self._urgent_peer = sender
+            self._clock.mark_dirty()
+        self.schedule_sync(sender)
+
     def schedule_sync(self, node: ClusterNode) -> None:
-        due_ms = self._next_handoff_sync_at_ms if self._handoff.is_in_progress() else self._next_sync_at_ms
-        if self._clock.now_ms < due_ms:
+        is_urgent = self._urgent_peer is not None or self._handoff.is_in_progress()
+        if self._clock.now_ms < (self._next_urgent_sync_at_ms if is_urgent else self._next_sync_at_ms):
             return
-        self._next_handoff_sync_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(HANDOFF_SYNC_INTERVAL_MS)
+        node, self._urgent_peer = self._urgent_peer or node, None
+        self._next_urgent_sync_at_ms = self._clock.now_ms + self._clock.retry_delay_ms(URGENT_SYNC_INTERVAL_MS)
         wait_ms = self._clock.retry_delay_ms(max(SYNC_INTERVAL_MS, SYNC_PER_MEMBER_MS * len(self._view.nodes)))
         self._next_sync_at_ms = self._clock.now_ms + min(wait_ms, SYNC_INTERVAL_MAX_MS) * (
             0.75 + self._rng.random() / 2

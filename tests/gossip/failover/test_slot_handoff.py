@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.membership.join import HANDOFF_SYNC_INTERVAL_MS
+from pyredis_cluster.gossip.membership.join import URGENT_SYNC_INTERVAL_MS
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import SlotMapChanged, Sync
@@ -44,9 +44,9 @@ def test_oversized_record_is_fetched_sooner_during_a_handoff(target: Bench) -> N
         target.receive(2, Kind.GOSSIP, rumors=((int(RumorKind.NOTICE), bytes.fromhex(SOURCE.id), 99),))
         return len(of_type(target.effects(), Sync))
 
-    assert [count_syncs(0), count_syncs(1), count_syncs(HANDOFF_SYNC_INTERVAL_MS)] == [1, 0, 1]
+    assert [count_syncs(0), count_syncs(1), count_syncs(URGENT_SYNC_INTERVAL_MS)] == [1, 0, 1]
     target.core.merge(RELEASED)
-    assert count_syncs(HANDOFF_SYNC_INTERVAL_MS) == 0
+    assert count_syncs(URGENT_SYNC_INTERVAL_MS) == 0
 
 
 def test_only_the_source_can_release_the_slots(target: Bench) -> None:

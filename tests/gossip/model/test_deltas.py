@@ -8,11 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.gossip import admin
+from pyredis_cluster.gossip.membership.join import URGENT_SYNC_INTERVAL_MS
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.deltas import STEPS_MAX, SlotChanges, apply_delta
 from pyredis_cluster.gossip.model.errors import Dropped
 from pyredis_cluster.gossip.model.member import NodeRecord
-from pyredis_cluster.gossip.model.messages import RUMOR_RECORD_MAX_BYTES, RumorKind, rumor_size
+from pyredis_cluster.gossip.model.messages import RUMOR_RECORD_MAX_BYTES, Kind, RumorKind, rumor_size
 
 from tests.simulator.cluster import Simulation
 from tests.support.cores import Bench, record
@@ -73,6 +74,16 @@ def test_unknown_base_version_triggers_a_sync() -> None:
     other.receive(1, 6, rumors=owner.core.outbox.rumors.piggyback())
     assert other.core.nodes["1" * 40].record.version == 2
     assert other.core.stats.syncs == 1
+
+
+@pytest.mark.parametrize(("sender", "syncs"), [(2, 2), (3, 1)], ids=["own shard", "other shard"])
+def test_recent_sync_does_not_hide_a_promotion_from_the_old_primary(sender: int, syncs: int) -> None:
+    bench = Bench(record(1, slots=FRAGMENTED), record(2, primary_id="1" * 40), record(3))
+    bench.core.membership.schedule_sync(bench.core.nodes["3" * 40])
+    bench.receive(sender, Kind.GOSSIP, rumors=((RumorKind.NOTICE, bytes.fromhex(str(sender) * 40), 99),))
+    bench.effects()
+    bench.pass_time(URGENT_SYNC_INTERVAL_MS + 1)
+    assert bench.core.stats.syncs == syncs
 
 
 @pytest.mark.parametrize("steps", [b"", b"\x05", b"\x91\x91\x01", b"\x91\x92\x01\x02"])
