@@ -268,7 +268,7 @@ class Membership:
     def _welcome(self, node_id: str, my_ip: str) -> None:
         """Complete a MEET with the given node, which reached this one at `my_ip`."""
         self._learn_my_ip(my_ip)
-        if len(self._view.nodes) == 1 and not self._myself.record.slots:
+        if self._view.is_unassigned():
             self._withdraw_settings()
             self._records.change_self(flags=self._myself.record.flags | LEARNER)
             self._health.require_confirmation()

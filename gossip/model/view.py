@@ -39,9 +39,13 @@ class ClusterView:
         """Return whether there are too many members for each to probe all the others at once."""
         return len(self.nodes) > SMALL_CLUSTER_MAX
 
+    def is_unassigned(self) -> bool:
+        """Return whether this node belongs to no cluster yet: it knows no other node, and has no slots."""
+        return len(self.nodes) == 1 and not self.myself.record.slots
+
     def find_cluster_id(self) -> int:
         """Return the origin of the cluster's catalog, or 0 if it has none. Of two, that of more slots counts."""
-        if len(self.nodes) == 1 and not self.myself.record.slots:
+        if self.is_unassigned():
             return 0  # This node drops its catalog when it joins a cluster.
         slots: dict[int, int] = {}
         for node in self.nodes.values():

@@ -10,6 +10,7 @@ from pyredis_cluster.gossip.model.slot_set import mask_of
 
 from ..execution.context import NodeContext
 from ..storage.codecs.errors import ForeignDataError
+from ..storage.journal.epoch import SENTINEL_SHARD_ID
 from ..storage.keyspace.keyspace import Keyspace
 
 log = logging.getLogger("pyredis")
@@ -30,11 +31,11 @@ def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
     # 1. B replaces A. 2. A starts alone, and serves its keys. 3. Clients still have A's address, so both take writes.
     # Or: 1. A starts with the files of another shard. 2. A serves its slots as empty, and deletes the loaded keys.
     shard_id = context.journal.epoch.shard_id
-    if not shard_id.strip("0") or context.config.cluster_allow_data_loss:  # 0.3.0 had zeros under Sentinel.
+    if shard_id in ("", SENTINEL_SHARD_ID) or context.config.cluster_allow_data_loss:
         return
     if core is None:
         problem = "" if context.state.is_replica else "`cluster-enabled` is off"
-    elif len(core.nodes) == 1 and not core.myself.record.slots:
+    elif core.view.is_unassigned():
         problem = f"{context.config.cluster_config_file} is new, or names no cluster"
     else:
         is_member = shard_id == core.myself.record.shard_id

@@ -51,7 +51,7 @@ class Checkpoints:
         if self._append_only.is_on:
             self._waiting = []
             _finish(checkpoints, is_saved=self._append_only.sync())
-        elif not self._persistence.child_active:
+        elif self._persistence.can_fork:
             self._waiting = []
             try:
                 self._persistence.bgsave(partial(self._on_child_exit, checkpoints))

@@ -170,6 +170,13 @@ class Persistence:
         return self.child is not None
 
     @property
+    def can_fork(self) -> bool:
+        """Whether a background snapshot may start: no child is running, and no transaction or script is half done."""
+        # 1. A script is busy. 2. A snapshot has its first writes, at the offset from before them. 3. The journal
+        # repeats those writes.
+        return self.child is None and self.context.journal.held is None
+
+    @property
     def is_save_pending(self) -> bool:
         """Whether a snapshot is scheduled or may be running, on a disk that is not failing."""
         return (self.scheduled or self.child_active) and not self.consecutive_failures

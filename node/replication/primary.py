@@ -279,14 +279,10 @@ class PrimarySide:
         return [link for link in self.links.values() if link.state is SyncState.WAIT_SNAPSHOT]
 
     def start_full_sync(self) -> None:
-        """Start a snapshot for the waiting replicas, unless a child is running or the sync delay has not passed."""
+        """Start a snapshot for the waiting replicas, unless the node cannot fork or the sync delay has not passed."""
         self._send_keyless_snapshots()
         waiting = self.waiting_replicas()
-        if not waiting or self.full_sync is not None or self._replication.persistence.child_active:
-            return
-        # 1. A transfer ends while a script is busy. 2. The next snapshot has the script's first writes, at the offset
-        # from before them. 3. The stream repeats those writes. So `cron` starts that snapshot instead.
-        if self._journal.held is not None:
+        if not waiting or self.full_sync is not None or not self._replication.persistence.can_fork:
             return
         config = self._config
         enough = config.repl_diskless_sync_max_replicas

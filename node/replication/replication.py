@@ -26,6 +26,7 @@ from ..persistence.aof.manifest import Manifest
 from ..persistence.set_aside import SetAsideFiles
 from ..persistence.snapshots import Persistence
 from ..protocol.errors import READONLY, CommandError, LoadingError
+from ..storage.journal.epoch import SENTINEL_SHARD_ID
 from .identity import Identity
 from .lineage import (
     BRANCHES_MAX,
@@ -54,8 +55,6 @@ DAMAGED = CommandError(
     "`pyredis-cluster inspect --repair` on its directory.",
     "MASTERDOWN",
 )
-_SENTINEL_SHARD_ID = "0" * 40
-"""In the data files of 0.3.0, the only sign that Sentinel monitors a replica."""
 _LOADING = LoadingError()
 _DEMOTED = CommandError(
     "force unblock from blocking operation, instance state changed (master -> replica?)", "UNBLOCKED"
@@ -338,7 +337,7 @@ class Replication:
         self.guard.on_data_loaded(self._origin.offset if self._origin else 0)
         if self._journal.has_local_writes:  # No primary's history shows that it has them, so they are set aside.
             self._origin = None
-        if self._journal.epoch.shard_id == _SENTINEL_SHARD_ID:
+        if self._journal.epoch.shard_id == SENTINEL_SHARD_ID:
             self._journal.epoch.clear()
             if self.link is not None:
                 self.guard.mark_monitored()

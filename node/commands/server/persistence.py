@@ -67,7 +67,7 @@ def bgrewriteaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     persistence, rewriting = server.persistence, server.append_only.rewriting
     if rewriting.active:
         raise CommandError("Background append only file rewriting already in progress")
-    if persistence.child_active or server.journal.held is not None:
+    if not persistence.can_fork:
         rewriting.schedule()
         return simple(b"Background append only file rewriting scheduled")
     try:

@@ -145,7 +145,7 @@ class AofRewriter:
 
     def begin_or_schedule(self) -> bool:
         """Start a rewrite, or schedule it if a child or a transaction is running. Return False on failure."""
-        if self._file.persistence.child_active or self._context.journal.held is not None:
+        if not self._file.persistence.can_fork:
             log.info("AOF was enabled but there is already another background operation. An AOF background was "
                      "scheduled to start when possible.")  # fmt: skip
             self.schedule()
@@ -243,7 +243,7 @@ class AofRewriter:
         """Start a rewrite that is due, unless a child is running or the backoff applies."""
         with contextlib.suppress(OSError):
             self._file.files.sync_manifest()  # The last rewrite has left that out, or has failed there.
-        if self._file.persistence.child_active:
+        if not self._file.persistence.can_fork:
             return
         if not self.scheduled:
             config, size = self._config, self.size

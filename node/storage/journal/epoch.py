@@ -19,6 +19,8 @@ _VALUE: Final = re.compile(
     rb"([0-9a-f]{40}):(\d{1,19}):(\d{1,19}):(\d{0,18}):([0-9a-f]{0,16})((?:,[0-9a-f]{0,16}:\d{0,18})*)"
 )
 ANCESTORS_MAX: Final = 16
+SENTINEL_SHARD_ID: Final = "0" * 40
+"""In the data files of 0.3.0, the only sign that Sentinel monitors a replica."""
 
 
 class DataEpoch:
