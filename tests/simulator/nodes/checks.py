@@ -79,15 +79,20 @@ def _wait_for_index_changes(world: World) -> None:
     """Let the nodes finish the changes that clients have already sent, even if those clients have left.
 
     No deadline fits a queue of any length. But the nodes must serve in time, and must keep finishing changes.
+    An operator's earlier changes take turns with those of indexes.
     """
 
+    def list_queued() -> list[object]:
+        catalogs = [node.data.catalog for node in world.data_nodes if node.is_ready]
+        return [*_list_index_changes(world), *(each for catalog in catalogs for each in catalog._admin_queue.pending)]
+
     def find_stall() -> str | None:
-        is_stalled = {*map(id, changes)} <= {*map(id, _list_index_changes(world))}
-        return "no change of an index ends" if is_stalled else None
+        return "no change of the catalog ends" if {*map(id, queued)} <= {*map(id, list_queued())} else None
 
     if _list_index_changes(world):
         world.wait_until("unavailable", lambda: find_outage(world))
-    while changes := _list_index_changes(world):
+    while _list_index_changes(world):
+        queued = list_queued()
         world.wait_until("stalled", find_stall)
 
 
