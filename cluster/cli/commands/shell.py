@@ -67,7 +67,7 @@ def _reject_late_options(command: tuple[str, ...]) -> None:
     context = click.get_current_context()
     options = {name for each in context.command.get_params(context) for name in each.opts if name.startswith("-")}
     for word in command:
-        if (name := word.partition("=")[0]) in options:
+        if (name := "-n" if re.fullmatch(r"-n\d+", word) else word.partition("=")[0]) in options:
             raise click.UsageError(f"{name} must come before the command. To send it as an argument, use `open`.")
 
 

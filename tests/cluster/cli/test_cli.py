@@ -226,7 +226,7 @@ def test_call_asks_the_node_that_has_the_key(directory: Path) -> None:
     assert run("call", "--dir", directory, "no-such-command").exit_code == 1
 
 
-@pytest.mark.parametrize("late", ["--cluster 127.0.0.1:1", "--dir=other", "-n 1", "--help"])
+@pytest.mark.parametrize("late", ["--cluster 127.0.0.1:1", "--dir=other", "-n 1", "-n1", "--help"])
 def test_call_runs_nothing_if_an_option_follows_the_command(directory: Path, late: str) -> None:
     assert "must come before the command" in run("call", "--dir", directory, "del", "key:0", *late.split()).output
     assert run("call", "--dir", directory, "get", "key:0").output == "0\n"
