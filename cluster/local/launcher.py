@@ -334,7 +334,7 @@ class LaunchedCluster:
         }
         if writes:
             saved = Holding(Catalog().apply(Change(1, "", writes)))
-            store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved, is_alone=True)
+            store.CatalogStore(str(self.node_directory(node.port) / NODES_FILE_NAME)).save(saved, members=())
 
     def remove_node(self, node: LaunchedNode) -> Path:
         """Stop a node that has left the cluster, and return where its files are kept until `destroy`."""
@@ -377,7 +377,7 @@ class LaunchedCluster:
         for address, node_id in ids.items():
             path = self.node_directory(address.port) / NODES_FILE_NAME
             path.write_text(initial_text(records.values(), node_id))
-            store.CatalogStore(str(path)).save(Holding(catalog))
+            store.CatalogStore(str(path)).save(Holding(catalog), members=(node_id, *ids.values()))
 
     def lay_out_sentinels(self) -> None:
         """Add to each new node's config, so that they start as a primary, its replicas and their Sentinels."""

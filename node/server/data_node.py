@@ -313,9 +313,7 @@ class DataNode(Server):
                 store.require(saved.catalog_vote.stamp)
             record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
             core = create_core(self.context, record, saved=saved, data=data)
-            # 1. This node makes a catalog alone. 2. It joins a cluster without one, and crashes before it has emptied
-            # the file. 3. The cluster adopts that catalog.
-            if saved and len(saved.records) > 1 and store.was_alone and not saved.catalog_vote.stamp.version:
+            if saved and not saved.catalog_vote.stamp.version and store.is_foreign(saved.records):
                 core.records.drop_catalog()
             on_error.pop_all()
         self._after_load.append(file.keep_lock)

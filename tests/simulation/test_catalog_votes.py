@@ -218,6 +218,24 @@ def test_catalog_from_before_a_join_does_not_become_the_clusters(world: World) -
     assert {each.data.config.slowlog_max_len for each in world.data_nodes} == {128}
 
 
+@three_nodes
+def test_cluster_without_a_catalog_does_not_adopt_another_clusters_file(world: World) -> None:
+    members, others = [*world.data_nodes], [world.create_data_node(), world.create_data_node()]
+    node, neighbor = members[0], others[0]
+    for other in others:
+        other.start()
+    wait_for(world, lambda: all(other.is_ready for other in others))
+    neighbor.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    neighbor.call("CLUSTER", "MEET", *others[1].client_endpoint)
+    wait_for(world, lambda: all(len(other.core.nodes) == 2 for other in others))
+    neighbor.call("CATALOG", "SET", "slowlog-max-len", 1000)
+    node.machine.cut_power()
+    put_file(node.machine.disk, CATALOG_FILE, read_file(neighbor.machine.disk, CATALOG_FILE))
+    node.start()
+    world.scheduler.sleep(3)
+    assert {each.data.config.slowlog_max_len for each in members} == {128}
+
+
 def lose_both_files(node: Node) -> None:
     node.machine.cut_power()
     for path in (CATALOG_FILE, NODES_FILE):

@@ -120,7 +120,7 @@ class LocalCatalog:
     def _save(self) -> str:
         """Return the problem, if any."""
         try:
-            self._store.save(self._held, is_alone=len(self._core.nodes) == 1)
+            self._store.save(self._held, members=(self._core.myself.id, *self._core.nodes))
             self._marker.on_catalog_saved(self.catalog)
         except OSError as error:
             return f"cannot save the catalog: {error.strerror}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import PurePath
 from typing import Final
 from zlib import crc32
@@ -30,12 +31,12 @@ def read_saved(path: PurePath) -> Holding:
     return _read(path)[0]
 
 
-def _read(path: PurePath) -> tuple[Holding, bool]:
+def _read(path: PurePath) -> tuple[Holding, Sequence[str] | None]:
     header, _, data = HOST.read_file(path).partition(b"\n")
     if header != _checksum(data):
         raise ValueError("wrong checksum")
     catalog, _, _, epoch, proposal, *more = unpack(data)  # Version 0.3.0 used the other two fields.
-    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal)), more[:1] == [True]
+    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal)), more[0] if more else None
 
 
 class CatalogStore:
@@ -43,15 +44,14 @@ class CatalogStore:
 
     Attributes:
         saved: What is on disk.
-        was_alone: Whether the node knew no other node when it saved that.
     """
 
     def __init__(self, nodes_file: str) -> None:
         self._path = TrackedPath(nodes_file + SUFFIX)
         try:
-            self.saved, self.was_alone = _read(self._path.locate())
+            self.saved, self._members = _read(self._path.locate())
         except FileNotFoundError:
-            self.saved, self.was_alone = Holding(), False
+            self.saved, self._members = Holding(), None
         except (OSError, ValueError) as error:
             raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {DAMAGE_REMEDY}") from None
 
@@ -64,9 +64,18 @@ class CatalogStore:
                 f"voted for version {accepted.version + bool(accepted.proposal_epoch)}. {DAMAGE_REMEDY}"
             )
 
-    def save(self, saved: Holding, *, is_alone: bool = False) -> None:
-        """Replace the contents, or raise OSError."""
+    def is_foreign(self, members: Collection[str]) -> bool:
+        """Return whether the file was saved outside the cluster of these nodes: alone, or among other nodes."""
+        # 1. A node makes a catalog alone. 2. It joins a cluster without one, and crashes before it has emptied the
+        # file. Or it gets another cluster's file. 3. The cluster adopts that catalog, with its users.
+        if self._members is None or len(members) == 1:  # Version 0.3.0 named no members.
+            return False
+        return len(self._members) < 2 or not any(each in members for each in self._members)
+
+    def save(self, saved: Holding, *, members: Iterable[str]) -> None:
+        """Replace the contents, or raise OSError. `members` are the IDs of the known nodes, with this node's first."""
         if saved != self.saved:
-            data = pack((saved.catalog, (), 0, saved.epoch, saved.proposal, is_alone))
+            members = [*dict.fromkeys(members)][:2]
+            data = pack((saved.catalog, (), 0, saved.epoch, saved.proposal, members))
             write_atomically(self._path.locate(), [_checksum(data), b"\n", data], mode=0o600)
-            self.saved, self.was_alone = saved, is_alone
+            self.saved, self._members = saved, members

@@ -83,7 +83,7 @@ def _wait_for_index_changes(world: World) -> None:
     """
 
     def list_queued() -> list[object]:
-        catalogs = [node.data.catalog for node in world.data_nodes if node.is_ready]
+        catalogs = [node.data.catalog for node in world.data_nodes if node.is_ready and node.data.catalog]
         return [*_list_index_changes(world), *(each for catalog in catalogs for each in catalog._admin_queue.pending)]
 
     def find_stall() -> str | None:
