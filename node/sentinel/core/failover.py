@@ -191,6 +191,8 @@ class Failover:
                 # 1. An operator asks for a lossless switch. 2. The primary's replies to this Sentinel are held up.
                 # 3. It still acknowledges writes, which a promotion without a handover would lose.
                 return is_state_known(old) and (self.is_forced or not self.is_manual or self._election.is_odown)
+            if old.report.is_loading and not (old.report.is_primary or self.is_forced):
+                return False  # It has restarted as a replica, and may be loading the latest data.
             return not group.is_primary_behind or choose_replacement(
                 group, self._context.now_ms, is_forced=self.is_forced
             )

@@ -640,3 +640,23 @@ def test_chosen_stray_wins_with_a_snapshot_from_before_the_choice(world: World) 
     assert world.timeline.wait_for_line("+failover-end", 120)
     assert sentinel.monitor.group.primary.address.port == chosen.address.port
     assert chosen.call("KEYS", "*") == [b"adopted"]
+
+
+@simulated(
+    topology="sentinel", replicas=1, persistence="rdb", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
+)
+def test_failover_waits_for_a_primary_that_loads_its_data_as_a_replica(world: World) -> None:
+    (stray, primary), [sentinel] = world.data_nodes, world.sentinels
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 10)
+    settle(world)
+    stray.call("REPLICAOF", "NO", "ONE")
+    primary.call("SET", "later", 1)
+    primary.call("SAVE")
+    kill(primary)
+    primary.arguments += ["--key-load-delay", "1000000"]
+    primary.start()
+    world.scheduler.sleep(0.2)
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 60)
+    assert sentinel.monitor.group.primary.address.port == primary.address.port
