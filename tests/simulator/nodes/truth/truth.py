@@ -146,7 +146,9 @@ class Truth:
         elif copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys as it starts.
             found = self._versions.find_before_expiry(copy.content, or_eviction=copy.has_lacked_memory)
             if self._world.sentinels and (offset := copy.data.journal.offset):  # A content can recur after the file.
-                found = [each for each in found if not each.parent or each.parent.offset <= offset] or found
+                # But a promoted replica counts as having the last version of its content, and may have saved that.
+                saved = copy.promise.after_crash
+                found = [it for it in found if not it.parent or it.parent.offset <= offset or it is saved] or found
         else:
             found = self._versions.find(copy.content, previous)
         if found:
