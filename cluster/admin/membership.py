@@ -295,7 +295,7 @@ def _list_shard_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
             yield Loss(Risk.DATA, reason, "Promote it with `failover --force`")
     elif primary is None or primary.sync_state != "leader":
         yield unsafe_in_sync_mode(f"the shard of {name} has no leader")
-    elif primary.myself.slot_count and node_id in primary.sync_members:
+    elif primary.myself.slot_count and node_id in primary.sync_members and not leaving.failed:
         needed = counted(primary.min_sync_replicas, "replica")
         if len({*primary.sync_members[1:]} - {node_id}) < primary.min_sync_replicas:
             shortage = f"without {name}, {primary.address} would reject writes: it needs {needed} in sync"

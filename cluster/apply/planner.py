@@ -65,6 +65,7 @@ def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
 
     # Restore redundancy, even while some nodes are down.
     if joining := tuple(node for node in state.nodes if not node.is_member):
+        yield from _protect_majority(state, len(joining))
         yield Join(joining)
     layout = _lay_out(spec, state)
     transfers = [*_list_transfers(layout)]
@@ -143,6 +144,16 @@ def _raise_replica_minimums(spec: ClusterSpec, state: ClusterState) -> Iterator[
 def _switch_mode(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     if spec.durability and state.is_sync != (spec.durability == "sync"):
         yield SetDurability(spec.durability)
+
+
+def _protect_majority(state: ClusterState, joining: int) -> Iterator[Step]:
+    """Remove the members that are gone first, if the majority would otherwise depend on the joining nodes."""
+    # 1. C restarts empty, and joins as D. 2. It restarts empty again. 3. A and B are no majority beside C and D.
+    members = [node for node in state.nodes if node.is_member]
+    if 2 * sum(node.is_up for node in members) <= len(members) + joining:
+        gone = [node for node in members if not (node.is_up or node.is_listed)]
+        yield from (Remove(node) for node in gone if node.is_failed)
+        _wait_for(node.problem for node in gone)
 
 
 def _lay_out(spec: ClusterSpec, state: ClusterState) -> Layout:

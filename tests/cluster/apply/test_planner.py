@@ -15,7 +15,7 @@ from pyredis_cluster.admin.plan import Address, allocate_slots
 from pyredis_cluster.apply.planner import choose_step, plan_steps
 from pyredis_cluster.apply.spec import ClusterSpec
 from pyredis_cluster.apply.state import ClusterState, Node
-from pyredis_cluster.apply.steps import AssignSlots, MoveSlots, Promote, Remove, Replicate
+from pyredis_cluster.apply.steps import AssignSlots, Join, MoveSlots, Promote, Remove, Replicate
 from pyredis_cluster.errors import ClusterUnready
 
 SLOTS = 60
@@ -67,6 +67,9 @@ def converge(spec: ClusterSpec, state: ClusterState) -> ClusterState:
             copies_before, copies = (sum(node.is_up for node in each.shard_of(owner)) for each in (state, after))
             may_swap = isinstance(step, Replicate) and all(node.is_up for node in state.nodes)
             assert copies >= min(copies_before, 1 + (state.min_sync_replicas if may_swap else spec.replicas))
+        if isinstance(step, Join) and any(node.is_failed and not node.is_listed for node in state.nodes):
+            working = sum(node.is_member and node.is_up for node in state.nodes)
+            assert 2 * working > sum(node.is_member for node in after.nodes), "the majority needs a new node"
         assert after.nodes not in seen or after.catalog != state.catalog, "a cycle"
         seen[after.nodes], state = len(seen), after
     return state
