@@ -89,6 +89,10 @@ class DataFiles:
         # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
         return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
 
+    def is_rdb_foreign(self) -> bool:
+        """Return whether another program, such as Redis, has written the RDB file beside an AOF of this one."""
+        return _POSITION_AUX not in self._rdb_aux and bool(self.read_id())
+
     def count_saved_bytes(self) -> int:
         """Return how many bytes of the AOF's present files have their writes in the RDB file too."""
         mark, current = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b"")), _position(self._files)

@@ -73,7 +73,7 @@ class Loader:
             raise LoadError(f"Can't open the data files: {error}") from None
         try:
             latest = self._compare_files()
-        except LoadError as error:  # As in Redis, a bad manifest is reported after "Server initialized".
+        except LoadError as error:  # As in Redis, bad files are reported after "Server initialized".
             latest, self._manifest_error = Latest.AOF, error
         except OSError as error:
             raise LoadError(f"Can't read the data files: {error}") from None
@@ -100,7 +100,14 @@ class Loader:
             return Latest.EITHER
         files.has_own_data = True
         self._saved_aof_bytes = both.count_saved_bytes()
-        return both.find_latest()
+        latest = both.find_latest()
+        # 1. Redis is started here by mistake, and saves an old snapshot again. 2. Its time outranks the AOF's writes.
+        if latest is Latest.RDB and self._config.appendonly and both.is_rdb_foreign():
+            raise LoadError(
+                f"Another program has written {HOST.absolute(self.persistence.rdb_path)} since this node wrote "
+                f"{HOST.absolute(files.directory)}. Either may have the later data, so move the unwanted one away"
+            )
+        return latest
 
     def _replace_older_file(self, load: FileLoad | AofLoad) -> None:
         """Handle a load of the other file than `appendonly` selects. Raises LoadError."""

@@ -48,7 +48,7 @@ def test_restart_loads_the_last_write_that_reached_any_file(
 
 
 @pytest.mark.parametrize("has_position", [True, False])
-def test_older_aof_is_set_aside(processes: Processes, has_position: bool) -> None:
+def test_aof_is_set_aside_only_if_the_snapshot_shows_that_it_is_older(processes: Processes, has_position: bool) -> None:
     node = processes.node(appendonly="yes", save="3600 1", rdbchecksum="no")
     node.stop()
     start(node, "no")
@@ -59,6 +59,10 @@ def test_older_aof_is_set_aside(processes: Processes, has_position: bool) -> Non
         dump.write_bytes(dump.read_bytes().replace(b"aof-position", b"aof-whatever"))
         for path in node.directory.glob("appendonlydir/*"):
             os.utime(path, (0, 1))
+        with pytest.raises(pytest.fail.Exception, match="Either may have the later data"):
+            start(node, "yes")
+        assert (node.directory / INCREMENT).exists()
+        return
     for _ in range(2):
         start(node, "yes")
         assert node.call("GET", "k") == b"v"
