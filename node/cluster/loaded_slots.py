@@ -22,16 +22,21 @@ FOREIGN_DATA_REMEDY = (
 
 
 def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
-    """Raise ForeignDataError if a shard has written the loaded keys, and this node is not one of its members.
+    """Raise ForeignDataError unless the loaded keys belong to this node's shard.
 
     Args:
-        context: The node, whose files have just been loaded. Redis's files name no shard, and may fill any node.
+        context: The node, whose files have just been loaded. A standalone server's and Redis's files name no shard.
+            They may fill any node that would keep all of their keys.
         core: None for a standalone server. A standalone replica may follow a member, and so have its data.
     """
     # 1. B replaces A. 2. A starts alone, and serves its keys. 3. Clients still have A's address, so both take writes.
     # Or: 1. A starts with the files of another shard. 2. A serves its slots as empty, and deletes the loaded keys.
     shard_id = context.journal.epoch.shard_id
-    if shard_id in ("", SENTINEL_SHARD_ID) or context.config.cluster_allow_data_loss:
+    if context.config.cluster_allow_data_loss:
+        return
+    if shard_id in ("", SENTINEL_SHARD_ID):
+        if core is not None and (slot := _find_foreign_slot(core, context.keyspace)) is not None:
+            raise ForeignDataError(f"The data files name no shard, and have keys of another shard's slot {slot}")
         return
     if core is None:
         problem = "" if context.state.is_replica else "`cluster-enabled` is off"
@@ -42,6 +47,12 @@ def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
         problem = "" if is_member else f"{context.config.cluster_config_file} names another shard"
     if problem and any(map(len, context.keyspace.databases)):
         raise ForeignDataError(f"The data files have the keys of the cluster shard {shard_id[:8]}, but {problem}")
+
+
+def _find_foreign_slot(core: ClusterCore, keyspace: Keyspace) -> int | None:
+    owners, kept = core.slot_map.owners, (None, core.my_primary() or core.myself)
+    slots = keyspace.list_used_slots()
+    return next((slot for slot in slots if owners[slot] not in kept and slot not in core.slot_map.importing), None)
 
 
 def list_unowned_slots(core: ClusterCore, keyspace: Keyspace) -> list[int]:

@@ -138,6 +138,27 @@ def test_shards_with_swapped_data_serve_nothing_and_lose_nothing(
     assert [node.call("DBSIZE") for node in world.nodes] == [1] * len(world.nodes)
 
 
+@pytest.mark.parametrize(("keys", "is_loaded"), [("b", True), ("ab", False)], ids=["own slots", "all slots"])
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_member_loads_a_standalone_snapshot_only_if_it_keeps_every_key(
+    world: World, keys: str, is_loaded: bool
+) -> None:
+    node = world.nodes[0]
+    node.machine.cut_power()
+    arguments, node.may_exit = node.arguments, True
+    node.arguments = [*arguments, "--cluster-enabled", "no"]
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    for key in keys:
+        node.call("SET", key, 1)
+    node.call("SAVE")
+    node.machine.cut_power()
+    node.arguments = arguments
+    node.start()
+    wait_for(world, lambda: node.is_ready or not node.is_running)
+    assert node.is_ready == is_loaded
+
+
 @pytest.mark.parametrize("command", [["FLUSHALL"], ["SET", "other", "x" * 1000]], ids=["flush", "write"])
 @pytest.mark.parametrize("is_sync", [False, True])
 @pytest.mark.parametrize("persistence", ["rdb", "always"])
