@@ -309,11 +309,11 @@ class DataNode(Server):
             sockets = on_error.enter_context(closing(bind_sockets(config, secret)))
             file = on_error.enter_context(closing(NodesFile(config.cluster_config_file)))
             saved = file.load()
-            if saved is not None and not self.config.cluster_allow_data_loss:
-                store.require(saved.catalog_vote.stamp)
+            if not config.cluster_allow_data_loss:
+                store.require_match(saved)
             record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
             core = create_core(self.context, record, saved=saved, data=data)
-            if saved and not saved.catalog_vote.stamp.version and store.is_foreign(saved.records):
+            if store.is_obsolete(saved):  # Otherwise a cluster without a catalog would adopt this one.
                 core.records.drop_catalog()
             on_error.pop_all()
         self._after_load.append(file.keep_lock)

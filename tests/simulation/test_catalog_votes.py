@@ -218,22 +218,21 @@ def test_catalog_from_before_a_join_does_not_become_the_clusters(world: World) -
     assert {each.data.config.slowlog_max_len for each in world.data_nodes} == {128}
 
 
+@pytest.mark.parametrize("has_nodes_conf", [True, False], ids=["member", "wiped node"])
 @three_nodes
-def test_cluster_without_a_catalog_does_not_adopt_another_clusters_file(world: World) -> None:
-    members, others = [*world.data_nodes], [world.create_data_node(), world.create_data_node()]
-    node, neighbor = members[0], others[0]
-    for other in others:
-        other.start()
-    wait_for(world, lambda: all(other.is_ready for other in others))
-    neighbor.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    neighbor.call("CLUSTER", "MEET", *others[1].client_endpoint)
-    wait_for(world, lambda: all(len(other.core.nodes) == 2 for other in others))
-    neighbor.call("CATALOG", "SET", "slowlog-max-len", 1000)
+def test_node_does_not_start_with_another_clusters_catalog(world: World, has_nodes_conf: bool) -> None:
+    node, other = world.data_nodes[0], world.create_data_node()
+    other.start()
+    wait_for(world, lambda: other.is_ready)
+    other.call("CATALOG", "CREATE")
     node.machine.cut_power()
-    put_file(node.machine.disk, CATALOG_FILE, read_file(neighbor.machine.disk, CATALOG_FILE))
+    put_file(node.machine.disk, CATALOG_FILE, read_file(other.machine.disk, CATALOG_FILE))
+    if not has_nodes_conf:
+        put_file(node.machine.disk, NODES_FILE, None)
+    node.may_exit = True
     node.start()
-    world.scheduler.sleep(3)
-    assert {each.data.config.slowlog_max_len for each in members} == {128}
+    wait_for(world, lambda: not node.is_running)
+    assert any("is from another cluster, or this node has lost" in line for line in world.timeline.lines)
 
 
 def lose_both_files(node: Node) -> None:

@@ -7,7 +7,8 @@ from pathlib import PurePath
 from typing import Final
 from zlib import crc32
 
-from pyredis_cluster.gossip.model.member import CatalogStamp
+from pyredis_cluster.gossip.model.member import NO_CATALOG
+from pyredis_cluster.gossip.model.nodes_conf import SavedState
 
 from ...config.config import ConfigFileError
 from ...host.files import TrackedPath, write_atomically
@@ -35,7 +36,7 @@ def _read(path: PurePath) -> tuple[Holding, Sequence[str] | None]:
     header, _, data = HOST.read_file(path).partition(b"\n")
     if header != _checksum(data):
         raise ValueError("wrong checksum")
-    catalog, _, _, epoch, proposal, *more = unpack(data)  # Version 0.3.0 used the other two fields.
+    catalog, _, _, epoch, proposal, *more = unpack(data)  # Version 0.3.0 used the other two fields, and had no more.
     return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal)), more[0] if more else None
 
 
@@ -43,7 +44,7 @@ class CatalogStore:
     """The catalog's file. The constructor raises ConfigFileError if the file is unreadable or damaged.
 
     Attributes:
-        saved: What is on disk.
+        saved: What is on disk. The file also names two of the nodes that have shared it, or only its writer.
     """
 
     def __init__(self, nodes_file: str) -> None:
@@ -55,22 +56,32 @@ class CatalogStore:
         except (OSError, ValueError) as error:
             raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {DAMAGE_REMEDY}") from None
 
-    def require(self, accepted: CatalogStamp) -> None:
-        """Raise ConfigFileError unless the file has at least what nodes.conf says that this node has accepted."""
+    def require_match(self, state: SavedState | None) -> None:
+        """Raise ConfigFileError unless this file belongs to the state from nodes.conf, which may be missing."""
+        vote = NO_CATALOG if state is None else state.catalog_vote.stamp
         # 1. A and B revoke a user while C is down. 2. B loses this file. 3. B and C are a majority with that user.
-        if not self.saved.stamp.includes(accepted):
+        if not self.saved.stamp.includes(vote):
             raise ConfigFileError(
                 f"The catalog {self._path.locate()} is missing, outdated or from another cluster: this node has "
-                f"voted for version {accepted.version + bool(accepted.proposal_epoch)}. {DAMAGE_REMEDY}"
+                f"voted for version {vote.version + bool(vote.proposal_epoch)}. {DAMAGE_REMEDY}"
+            )
+        # 1. A node keeps this file, but not its nodes.conf. 2. It founds a cluster, which gets the old ID and users.
+        if not vote.version and self._is_foreign(state.records if state else ()) and not self.is_obsolete(state):
+            raise ConfigFileError(
+                f"The catalog {self._path.locate()} is from another cluster, or this node has lost its nodes.conf. "
+                "Restore the right file. To start a new node, delete the catalog too, and give the node a password."
             )
 
-    def is_foreign(self, members: Collection[str]) -> bool:
-        """Return whether the file was saved outside the cluster of these nodes: alone, or among other nodes."""
-        # 1. A node makes a catalog alone. 2. It joins a cluster without one, and crashes before it has emptied the
-        # file. Or it gets another cluster's file. 3. The cluster adopts that catalog, with its users.
-        if self._members is None or len(members) == 1:  # Version 0.3.0 named no members.
+    def is_obsolete(self, state: SavedState | None) -> bool:
+        """Return whether the node has crashed before it could empty this file, after a join or a reset."""
+        if state is None or state.catalog_vote.stamp.version or self._members is None:
             return False
-        return len(self._members) < 2 or not any(each in members for each in self._members)
+        if len(state.records) > 1:
+            return len(self._members) < 2 and not self._is_foreign(state.records)
+        return self._is_foreign(state.records) and not state.records[state.my_id].slots
+
+    def _is_foreign(self, known: Collection[str]) -> bool:
+        return bool(self.saved.stamp.version and self._members and not any(each in known for each in self._members))
 
     def save(self, saved: Holding, *, members: Iterable[str]) -> None:
         """Replace the contents, or raise OSError. `members` are the IDs of the known nodes, with this node's first."""
