@@ -218,6 +218,23 @@ def test_catalog_from_before_a_join_does_not_become_the_clusters(world: World) -
     assert {each.data.config.slowlog_max_len for each in world.data_nodes} == {128}
 
 
+@pytest.mark.parametrize("kind", ["SOFT", "HARD"])
+@three_nodes
+def test_catalog_does_not_survive_a_crash_during_a_reset(world: World, kind: str) -> None:
+    members, node = [*world.data_nodes], world.create_data_node()
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    add(world, node, members)
+    node.call("CATALOG", "SET", "slowlog-max-len", 1000)
+    shared = read_file(node.machine.disk, CATALOG_FILE)
+    node.call("CLUSTER", "RESET", kind)
+    node.machine.cut_power()
+    put_file(node.machine.disk, CATALOG_FILE, shared)
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    assert node.data.config.slowlog_max_len == 128
+
+
 @pytest.mark.parametrize("has_nodes_conf", [True, False], ids=["member", "wiped node"])
 @three_nodes
 def test_node_does_not_start_with_another_clusters_catalog(world: World, has_nodes_conf: bool) -> None:

@@ -78,7 +78,8 @@ class CatalogStore:
             return False
         if len(state.records) > 1:
             return len(self._members) < 2 and not self._is_foreign(state.records)
-        return self._is_foreign(state.records) and not state.records[state.my_id].slots
+        has_left = len(self._members) > 1 or self._is_foreign(state.records)
+        return has_left and not state.records[state.my_id].slots
 
     def _is_foreign(self, known: Collection[str]) -> bool:
         return bool(self.saved.stamp.version and self._members and not any(each in known for each in self._members))
