@@ -89,9 +89,15 @@ class DataFiles:
         # The AOF lacks writes. If it was changed after the snapshot, an operator has truncated or replaced it.
         return Latest.RDB if aof_written_s < min(rdb_written_s, taken_s + 1) else Latest.EITHER
 
-    def is_rdb_foreign(self) -> bool:
-        """Return whether another program, such as Redis, has written the RDB file beside an AOF of this one."""
-        return _POSITION_AUX not in self._rdb_aux and bool(self.read_id())
+    def is_foreign(self, latest: Latest) -> bool:
+        """Return whether another program, such as Redis, has written the later file, and this one the other."""
+        mark = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b""))
+        has_own_base = bool(self._read_base_id()) or RDB_NAME_AUX in self._base_aux
+        if latest is Latest.RDB:
+            return mark is None and has_own_base
+        # An AOF that was off at the snapshot resumes with a rewrite, which gives it a new base.
+        has_resumed = has_own_base and mark is not None and int(mark[1]) != self._files.manifest.base_number
+        return mark is not None and mark[4] != b"on" and not has_resumed
 
     def count_saved_bytes(self) -> int:
         """Return how many bytes of the AOF's present files have their writes in the RDB file too."""
@@ -105,11 +111,14 @@ class DataFiles:
         files, aux = self._files, self._rdb_aux
         if not files.manifest.files:  # If the snapshot had an AOF, a new one must not pass for that.
             return aux.get(ID_AUX, b"") if aux.get(_POSITION_AUX, b"").startswith(b"0 0 0 ") else b""
-        path = files.path(files.manifest.files[0])
+        return self._read_base_id() or aux.get(ID_AUX, b"")
+
+    def _read_base_id(self) -> bytes:
+        path = self._files.path(self._files.manifest.files[0])
         with suppress(FileNotFoundError), HOST.open_reader(path) as file:
             if annotation := _ID_ANNOTATION.match(file.read(_TAIL_BYTES)):
                 return annotation[1]
-        return (aux | self._base_aux).get(ID_AUX, b"")
+        return self._base_aux.get(ID_AUX, b"")
 
     def may_hide_later_data(self) -> bool:
         """Return whether the RDB file was written last and is damaged, so that its record of the AOF may be wrong."""

@@ -101,10 +101,11 @@ class Loader:
         files.has_own_data = True
         self._saved_aof_bytes = both.count_saved_bytes()
         latest = both.find_latest()
-        # 1. Redis is started here by mistake, and saves an old snapshot again. 2. Its time outranks the AOF's writes.
-        if latest is Latest.RDB and self._config.appendonly and both.is_rdb_foreign():
+        # 1. Redis is started here by mistake, and writes the other kind of file, without this node's data.
+        # 2. That file is newer. If it overruled `appendonly`, the node's own file would be replaced.
+        if latest is (Latest.RDB if self._config.appendonly else Latest.AOF) and both.is_foreign(latest):
             raise LoadError(
-                f"Another program has written {HOST.absolute(self.persistence.rdb_path)} since this node wrote "
+                f"Another program has written one of {HOST.absolute(self.persistence.rdb_path)} and "
                 f"{HOST.absolute(files.directory)}. Either may have the later data, so move the unwanted one away"
             )
         return latest

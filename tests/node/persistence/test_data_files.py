@@ -70,6 +70,25 @@ def test_aof_is_set_aside_only_if_the_snapshot_shows_that_it_is_older(processes:
     assert (node.directory / "appendonlydir/set-aside-appendonly.aof/appendonly.aof.manifest").exists()
 
 
+@pytest.mark.parametrize("has_leftover", [False, True], ids=["new AOF", "leftover AOF"])
+def test_aof_of_another_program_does_not_replace_the_snapshot(processes: Processes, has_leftover: bool) -> None:
+    node = processes.node(appendonly="yes" if has_leftover else "no", save="3600 1")
+    node.call("CONFIG", "SET", "appendonly", "no")
+    node.call("SET", "k", "v")
+    node.stop()
+    if not has_leftover:
+        (node.directory / INCREMENT).parent.mkdir()
+        manifest = "file appendonly.aof.1.incr.aof seq 1 type i\n"
+        (node.directory / "appendonlydir/appendonly.aof.manifest").write_text(manifest)
+    with open(node.directory / INCREMENT, "ab") as file:
+        file.write(b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n")
+    with pytest.raises(pytest.fail.Exception, match="Either may have the later data"):
+        start(node, "no")
+    (node.directory / "appendonlydir").rename(node.directory / "unwanted")
+    node.start()
+    assert node.call("GET", "k") == b"v"
+
+
 @pytest.mark.parametrize("is_deliberate", [True, False])
 def test_aof_that_lacks_saved_writes_wins_only_if_an_operator_cut_it(processes: Processes, is_deliberate: bool) -> None:
     node = processes.node(appendonly="yes")
