@@ -131,7 +131,7 @@ def _start_with_wrong_file(run: Injection, node: Node) -> Steps:
         run.truth.on_files_changed(node)
     node.start()
     yield
-    is_rejected = node.ready_s == last_ready_s or (node.is_ready and node.data.state.is_damaged)
+    is_rejected = node.ready_s == last_ready_s or (node.server is not None and node.data.state.is_damaged)
     if is_rejected and node not in run.world.retired and read_file(disk, path) == wrong:
         run.hit(node, detail="is undone")
         node.machine.cut_power()
