@@ -14,7 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from pyredis_cluster.node.cluster.catalog.store import SUFFIX
+from pyredis_cluster.gossip.model.nodes_conf import SavedState
+from pyredis_cluster.node.cluster.catalog.store import SUFFIX, CatalogStore
 from pyredis_cluster.node.cluster.core_setup import bind_sockets
 from pyredis_cluster.node.cluster.duplicates import is_running_elsewhere
 from pyredis_cluster.node.cluster.nodes_file import NodesFile
@@ -38,14 +39,18 @@ def try_start(config_path: str, own_ports: Collection[int], scratch: Path) -> No
             shutil.copy(config.cluster_config_file + suffix, scratch / name)
     config.cluster_config_file, config.dbfilename = str(scratch / "nodes.conf"), str(scratch / "dump.rdb")
     config.cluster_port = _find_free_port()
+    allows_loss, config.cluster_allow_data_loss = config.cluster_allow_data_loss, True  # The catalog has no nodes.conf.
     create_server(config)
-    _require_membership(config, NodesFile(str(scratch / "saved.conf")))
+    saved = NodesFile(str(scratch / "saved.conf")).load()
+    _require_membership(config, saved)
+    if not allows_loss:
+        CatalogStore(config.cluster_config_file).require_match(saved)
 
 
-def _require_membership(config: Config, file: NodesFile) -> None:
+def _require_membership(config: Config, saved: SavedState | None) -> None:
     """Raise ConfigFileError if the node would start, but not as the member that is running now."""
     config.cluster_port = _find_free_port()
-    saved, secret = file.load(), BusSecret(config)
+    secret = BusSecret(config)
     if not (config.cluster_enabled and saved):
         raise ConfigFileError("It would leave the cluster. Check cluster-enabled, cluster-config-file and dir.")
     if not is_running_elsewhere(saved.records[saved.my_id], bind_sockets(config, secret), secret.keyring):
