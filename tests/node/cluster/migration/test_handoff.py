@@ -246,7 +246,7 @@ def test_slots_move_while_a_replica_is_in_a_full_sync(lab: Lab, side: str, delay
         lab.nodes.call(primary, "CLIENT", "KILL", "TYPE", "replica")
         wait_until(is_syncing, "the full sync has begun")
         lab.migrate()
-        assert lab.wait_until_state(*ENDED) == "success", lab.jobs(lab.source)[0]
+        assert lab.wait_until_state(*ENDED) == "success", lab.jobs(lab.source)[0]["message"]
     finally:
         lab.nodes.call(slowed, "CONFIG", "SET", delay, 0)
     lab.assert_sound()
