@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from ...replication.lineage import Conflict, Lineage
+from ...replication.lineage import BRANCHES_MAX, Conflict, Lineage
 from ...replication.restart_guard import HELLO_CHANNEL
 from .context import Context
 from .effects import Event, RunScript
@@ -29,7 +29,8 @@ class Group:
 
     Attributes:
         config_epoch: The epoch of the failover that chose `primary`. The highest one wins among Sentinels.
-        served: The history that `primary` had when this Sentinel last saw it serve. A restart does not change it.
+        served: The history that `primary` had when this Sentinel last saw it serve. The branches that it has
+            lost in restarts come first, because they tell its own writes from a stray's.
     """
 
     def __init__(
@@ -123,7 +124,9 @@ class Group:
             self._hosts.resolve(report.upstream)  # `DataServer.follows` needs its IP.
         if node is self.primary:
             if report.is_primary and not (report.is_loading or self.is_primary_behind):
-                self.served = report.lineage
+                branches, offset = report.lineage
+                lost = [each for each in self.served.branches if each not in branches]
+                self.served = Lineage((*lost[-BRANCHES_MAX:], *branches), offset)
             self.discover_replicas()
             for replica in self.replicas if previous.run_id not in ("", report.run_id) else ():
                 replica.refresh()

@@ -233,8 +233,8 @@ def _is_in_use(group: Group, node: DataServer, rival: DataServer) -> bool:
     is_outlasted = 0 <= rival.report.link_down_ms <= report.link_down_ms - RECENT_S * 1000
     is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
     # A demoted stray follows the primary too, but what it has beyond the rival is its own.
-    reached, own = report.lineage.split(group.primary.report.lineage)
-    was_detached = reached > 0 and has_cause(own, Cause.MANUAL)
+    splits = map(report.lineage.split, (group.primary.report.lineage, group.served))
+    was_detached = any(reached > 0 and has_cause(own, Cause.MANUAL) for reached, own in splits)
     return is_following and not was_detached and report.offset > report.lineage.find_shared_offset(rival.report.lineage)
 
 

@@ -660,3 +660,23 @@ def test_failover_waits_for_a_primary_that_loads_its_data_as_a_replica(world: Wo
     request_failover(sentinel)
     assert world.timeline.wait_for_line("+failover-end", 60)
     assert sentinel.monitor.group.primary.address.port == primary.address.port
+
+
+@simulated(topology="sentinel", replicas=2, persistence="none", sentinel=SentinelSettings(1, 1))
+def test_stray_that_is_demoted_first_does_not_replace_an_empty_primary(world: World) -> None:
+    (primary, early, late), [sentinel] = world.data_nodes, world.sentinels
+    primary.call("SET", "first", 1)
+    settle(world)
+    early.call("REPLICAOF", "NO", "ONE")
+    early.call("SET", "stray", 1)
+    primary.call("SET", "later", "x" * 1000)
+    wait_for(world, lambda: late.call("GET", "later"))
+    late.call("REPLICAOF", "NO", "ONE")
+    kill(primary)
+    start(world, primary)
+    wait_for(world, lambda: sentinel.monitor.group.primary.report.run_id == primary.data.run_id)
+    with early.connect() as connection:
+        connection.call("CLIENT", "SETNAME", "sentinel-other-cmd")
+        connection.call("REPLICAOF", primary.address.host, primary.address.port)
+    assert world.timeline.wait_for_line("+switch-master", 60)
+    assert sentinel.monitor.group.primary.address.port == late.address.port
