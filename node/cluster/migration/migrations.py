@@ -420,8 +420,9 @@ class Migrations:
     def responsive_replicas(self) -> list[ReplicaLink]:
         """Return the links of the replicas that an incoming job waits for."""
         oldest_ms = self.context.clock.monotonic_ms - self.cluster.stretch_ms(REPLICA_SILENCE_MS)
-        links = self.replication.primary.links.values()
-        return [link for link in links if link.in_sync and link.ack_time_ms > oldest_ms]
+        # A replica is online once its snapshot has been sent, but acknowledges nothing until it has loaded that.
+        loaded = (link for link in self.replication.primary.links.values() if link.has_acknowledged or link.ack_offset)
+        return [link for link in loaded if link.in_sync and link.ack_time_ms > oldest_ms]
 
     def ask_replicas_to_save(self, *args: bytes) -> None:
         """Make the replicas that keep snapshots take one, because the source's replicas drop the imported keys."""

@@ -298,6 +298,18 @@ def test_a_write_is_answered_when_the_responsive_replicas_have_it(world: World, 
 
 
 @on_cluster(replicas=1)
+def test_a_write_does_not_wait_for_a_replica_that_is_loading_its_snapshot(world: World) -> None:
+    target, _, replica, _ = world.nodes
+    target.call("DEBUG", "CHANGE-REPL-ID")
+    target.call("CLIENT", "KILL", "TYPE", "replica")
+    assert world.timeline.wait_for_line("Starting BGSAVE for SYNC", 5)
+    replica.process.freeze()
+    wait_for(world, lambda: any(link.in_sync for link in target.data.replication.primary.links.values()))
+    wire = begin_import(world, target)
+    assert wire.send("SET {a}k 1") + wire.read(CRON_S) == [b"OK"]
+
+
+@on_cluster(replicas=1)
 def test_manual_failover_ends_the_import(world: World) -> None:
     target, _, replica, _ = world.nodes
     wire = begin_import(world, target)
