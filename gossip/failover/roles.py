@@ -207,6 +207,7 @@ class Roles:
         self._on_role_changing()
         if not self._myself.is_primary:
             self.become_primary("")
+        released = self._myself.owned & ~record.slots
         self._records.change_self(
             version=max(record.version, self._myself.record.version) + 1,
             primary_id="",
@@ -220,6 +221,8 @@ class Roles:
         self._leadership.on_role_changed(is_recovering=True)  # The data may be as old as nodes.conf.
         if not self._replication.loading():
             self._key_migration.inherit()
+            if released:  # The load has kept their keys, because nodes.conf still had these slots.
+                self._outbox.emit(SlotsLost(released))
         self._handoff.await_release(self._myself.owned)
         self.on_slots_changed(0, None)  # The claim may have lost to one that this node already knows.
         self.follow_primary()

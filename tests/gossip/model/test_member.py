@@ -6,10 +6,11 @@ from itertools import product
 
 import pytest
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.effects import SlotsLost
 from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import load
 
-from tests.support.cores import Bench, record
+from tests.support.cores import Bench, of_type, record
 
 
 def heard(version: int, **fields: object) -> NodeRecord:
@@ -48,6 +49,14 @@ def test_node_with_an_old_nodes_conf_resumes_its_later_claim(claim: dict[str, in
     assert earlier.myself.record.supersedes(restarted.myself.record)
     restarted.merge(earlier.myself.record)
     assert {name: getattr(restarted.myself.record, name) for name in claim} == claim
+
+
+def test_node_with_an_old_nodes_conf_drops_the_keys_of_slots_that_it_has_released() -> None:
+    saved = record(1, config_epoch=3, slots=0b11)
+    earlier, restarted = Bench(saved).core, Bench(saved)
+    earlier.change_self(boot=7, slots=0b01)
+    restarted.core.merge(earlier.myself.record)
+    assert of_type(restarted.effects(), SlotsLost) == [SlotsLost(0b10)]
 
 
 def restart_from(nodes_conf: str) -> ClusterCore:
