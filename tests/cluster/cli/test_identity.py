@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import re
 import shutil
@@ -23,6 +24,16 @@ from .test_call import LIBRARY
 from .test_cli import create, fail, run, succeed
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
+
+
+def delete_tree(path: str | Path) -> None:
+    """Delete a directory, although a running node may write its files again meanwhile."""
+    while Path(path).exists():
+        try:
+            shutil.rmtree(path)
+        except OSError as error:
+            if error.errno not in (errno.ENOTEMPTY, errno.ENOENT):
+                raise
 
 
 def read_pids() -> dict[str, list[int | None]]:
@@ -147,7 +158,7 @@ def test_data_is_rescued_after_a_move_to_another_file_system() -> None:
     shutil.copytree("old", ".pyredis-cluster", ignore=shutil.ignore_patterns("temp-*"))
     for line in ("del deleted", "set added 1"):  # The node rejects writes once it notices that it cannot save.
         succeed("call", "--dir", "old", *line.split())
-    shutil.rmtree("old")
+    delete_tree("old")
     assert "cannot save" in run("status").stderr
     for line in ("check", "restart", "restart --rolling"):
         assert "cannot save" in fail(*line.split())
