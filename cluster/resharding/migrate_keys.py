@@ -18,7 +18,8 @@ from .slot_keys import each_database
 # Redis blocks while it serializes all the keys of one MIGRATE.
 KEYS_PER_MIGRATE = 100
 MIGRATE_TIMEOUT_MS = 10_000
-CALL_TIMEOUT_MS = MIGRATE_TIMEOUT_MS + 5_000.0
+CALL_TIMEOUT_MS = 3.0 * MIGRATE_TIMEOUT_MS
+"""MIGRATE's timeout applies to each wait for the target, and the source then has to sync its own AOF."""
 SAVE_TIMEOUT_MS = 600_000.0
 
 KeysMovedCallback = Callable[[int], None]
