@@ -53,6 +53,7 @@ class DataFiles:
     def __init__(self, files: AofFiles, rdb_path: PurePath) -> None:
         self._files, self._rdb_path = files, rdb_path
         self._rdb_aux = _read_aux(rdb_path)
+        self._mark = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b""))
         self._base_aux = _read_aux(files.path(files.manifest.files[0])) if files.manifest.files else {}
 
     def are_related(self) -> bool:
@@ -75,7 +76,7 @@ class DataFiles:
             return Latest.EITHER
         aux = self._rdb_aux
         taken_s = int(aux[b"ctime"][:19]) if aux.get(b"ctime", b"").isdigit() else 0
-        if not (mark := _POSITION.fullmatch(aux.get(_POSITION_AUX, b""))):  # Redis records only times.
+        if not (mark := self._mark):  # Redis records only times.
             if aof_written_s > rdb_written_s:
                 return Latest.AOF
             return Latest.RDB if taken_s > aof_written_s else Latest.EITHER
@@ -91,17 +92,17 @@ class DataFiles:
 
     def is_foreign(self, latest: Latest) -> bool:
         """Return whether another program, such as Redis, has written the later file, and this one the other."""
-        mark = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b""))
         has_own_base = bool(self._read_base_id()) or RDB_NAME_AUX in self._base_aux
         if latest is Latest.RDB:
-            return mark is None and has_own_base
+            return self._mark is None and has_own_base
+        if self._mark is None or self._mark[4] == b"on":
+            return False
         # An AOF that was off at the snapshot resumes with a rewrite, which gives it a new base.
-        has_resumed = has_own_base and mark is not None and int(mark[1]) != self._files.manifest.base_number
-        return mark is not None and mark[4] != b"on" and not has_resumed
+        return not has_own_base or int(self._mark[1]) == self._files.manifest.base_number
 
     def count_saved_bytes(self) -> int:
         """Return how many bytes of the AOF's present files have their writes in the RDB file too."""
-        mark, current = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b"")), _position(self._files)
+        mark, current = self._mark, _position(self._files)
         if not mark or self._rdb_aux.get(ID_AUX) != self._files.id:
             return 0
         return int(mark[3]) if (int(mark[1]), int(mark[2])) == current[:2] and int(mark[3]) <= current[2] else 0

@@ -54,7 +54,7 @@ class Loader:
     def __post_init__(self) -> None:
         self._config = self.context.config
         self.loading: FileLoad | AofLoad | None = None
-        self._manifest_error: LoadError | None = None
+        self._files_error: LoadError | None = None
         self._saved_aof_bytes = 0
         self.keys_loaded = 0
         self.keys_expired = 0
@@ -74,7 +74,7 @@ class Loader:
         try:
             latest = self._compare_files()
         except LoadError as error:  # As in Redis, bad files are reported after "Server initialized".
-            latest, self._manifest_error = Latest.AOF, error
+            latest, self._files_error = Latest.AOF, error
         except OSError as error:
             raise LoadError(f"Can't read the data files: {error}") from None
         if latest is Latest.AOF or (latest is Latest.EITHER and self._config.appendonly):
@@ -142,8 +142,8 @@ class Loader:
             LoadError: If a file is unreadable or corrupt. The node then counts as loading until it exits, so that
                 the partial dataset is neither served nor saved.
         """
-        if self._manifest_error is not None:
-            raise self._manifest_error
+        if self._files_error is not None:
+            raise self._files_error
         load = self.loading
         if load is None:
             return
