@@ -15,7 +15,7 @@ from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
 from pyredis_cluster.node.networking.reactor import Reactor
-from pyredis_cluster.node.persistence.aof.manager import AppendOnlyFile
+from pyredis_cluster.node.persistence.aof.writer import AofWriter
 from pyredis_cluster.node.replication.replication import Replication
 from pyredis_cluster.node.storage.journal.journal import Journal
 from pyredis_cluster.node.storage.keyspace.database import Database
@@ -47,7 +47,7 @@ class Probes:
         self._wrap(Journal, "append", self._observe_after)  # Expiry, eviction and purges are no commands.
         self._wrap(Reactor, "_flush", self._observe_after)
         self._wrap(Reactor, "_before_send", self._write_aof)
-        self._wrap(AppendOnlyFile, "sync", self._write_aof)
+        self._wrap(AofWriter, "sync", self._write_aof)  # The rest of the barrier may add entries to the journal.
         self._wrap(ClusterCore, "tick", self._observe_before)
         self._wrap(ClusterCore, "receive", self._receive)
         self._wrap(Outbox, "_send", self._send)

@@ -148,7 +148,7 @@ class Truth:
             if self._world.sentinels and (offset := copy.data.journal.offset):  # A content can recur after the file.
                 # But a promoted replica counts as having the last version of its content, and may have saved that.
                 saved = copy.promise.after_crash
-                found = [it for it in found if not it.parent or it.parent.offset <= offset or it is saved] or found
+                found = [it for it in found if it.offset <= offset or it is saved] or found
         else:
             found = self._versions.find(copy.content, previous)
         if found:
@@ -178,7 +178,7 @@ class Truth:
         shard, parent = copy.shard, copy.settle()
         version = self._versions.add(parent, copy.content, time_s=self._scheduler.now_s, writer=copy.node.name)
         copy.candidates, version.is_write = [version], command is not None and command.is_write
-        version.offset = copy.data.journal.offset if version.is_write else 0
+        version.offset = copy.data.journal.offset if version.is_write else parent.offset
         if shard.leader is copy and shard.history.head is parent:
             shard.history.move_to(version)
         self._keys.on_version(copy, version, command)
