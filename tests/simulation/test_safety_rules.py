@@ -236,6 +236,27 @@ def test_cluster_restarts_with_the_only_copy_last(stage: Stage) -> None:
 
 @history(
     {
+        "waiting for the files of the set": in_core(
+            "recovery.copies:Copies._sync_before_leading", "not has_member_with_data", "False"
+        )
+    }
+)
+def test_only_member_starts_without_its_files(stage: Stage) -> None:
+    a, _, c, *_ = add_witness(stage)
+    stage.kill(c)
+    stage.wait_for(lambda: not list_followers(a))
+    stage.sleep(0.1)
+    stage.kill(a)
+    files = stage.copy_data(a)
+    stage.replace_data(a)
+    stage.start(a, c)
+    stage.sleep(1.5)
+    stage.kill(a)
+    stage.replace_data(a, files)
+
+
+@history(
+    {
         "epochs in a position": in_core("model.position:CopyStatus.position", "self.config_epoch, self.epoch", "0, 0"),
     }
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 import signal
+import time
 from pathlib import Path
 
 import pytest
@@ -302,6 +303,8 @@ def test_replica_with_the_nodes_conf_of_an_empty_primary_keeps_its_copy(
     meet(primary, replica, voter)
     files = back_up(replica, "nodes.conf")
     replicate(replica, primary)
+    if mode == "sync":
+        wait_until(lambda: int(primary.info("cluster")["cluster_sync_replicas"]), "the replica has joined the set")
     for number in (signal.SIGSTOP, signal.SIGKILL):
         primary.kill(number)
         replica.kill(number)
@@ -373,6 +376,38 @@ def test_remedy_for_a_lost_shard_works_beside_a_witness(processes: SimulatedProc
     wait_until(lambda: info(primary)["cluster_slots_fail"] == "100", "it is marked as failed")
     follow_remedy(primary, "--yes")
     increment(primary)
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@in_virtual_time
+def test_stale_replica_does_not_replace_the_only_member_that_starts_without_its_files(
+    processes: SimulatedProcesses, number: int, is_undone: bool
+) -> None:
+    primary, replica, _ = nodes = start_nodes(processes, 3, "sync")
+    meet(*nodes)
+    replicate(replica, primary)
+    increment(primary, replicas=1)
+    replica.kill(signal.SIGTERM)
+    increment(primary)
+    primary.kill(number)
+    files = primary.read_files("appendonlydir/*")
+    primary.remove("appendonlydir")
+    replica.start()
+    primary.start()
+    wait_until(lambda: primary.info("cluster")["cluster_awaited_nodes"], "the primary waits")
+    time.sleep(10)
+    assert "has started without its data" in run_tool(replica, "check")
+    if is_undone:
+        primary.kill()
+        primary.remove(*primary.read_files("appendonlydir/*"))
+        primary.write_files(files)
+        primary.start()
+    else:
+        follow_remedy(replica)
+    leader = primary if is_undone else replica
+    wait_until(lambda: is_serving(leader), "the shard is up")
+    assert leader.call("GET", KEY) == (b"3" if is_undone else b"2")
 
 
 @in_virtual_time
