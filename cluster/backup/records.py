@@ -121,6 +121,7 @@ class Snapshot:
         slots: If given, keys in other slots are left out. A node's file can have keys of slots that it does not own.
         unsharded: The source's unsharded databases.
         is_from_cluster: Whether the source is known to be a cluster.
+        addresses: The addresses of the source's nodes, if they are known.
         aux: The file's AUX fields, once it has been read.
         unowned: The number of keys that were left out in the last pass.
         has_foreign_metadata: Whether a C module saved data outside of keys, once the file has been read.
@@ -132,6 +133,7 @@ class Snapshot:
     slots: frozenset[int] | None = None
     unsharded: Collection[int] = ()
     is_from_cluster: bool = False
+    addresses: Collection[str] = ()
     aux: Mapping[bytes, bytes] = field(default_factory=dict)
     unowned: int = 0
     has_foreign_metadata: bool = False

@@ -123,6 +123,7 @@ def restore(
                 slots=frozenset(slot for first, last in shard.slots for slot in range(first, last + 1)),
                 unsharded=manifest.unsharded_databases,
                 is_from_cluster=True,
+                addresses=manifest.addresses,
             )
             for shard in manifest.shards
         ]
@@ -220,12 +221,18 @@ def check_memory(layout: Layout, needed: Counter[str]) -> None:
 
 
 def _list_overwrite_losses(snapshots: Sequence[Snapshot], layout: Layout) -> Iterator[Loss]:
-    """Yield a loss if the target has keys, and a file is of another cluster. A rebuilt cluster keeps its name."""
+    """Yield a loss if the target has keys, and a file is of another cluster or server.
+
+    A rebuilt cluster keeps its name. A source without an ID is known only by its addresses.
+    """
+    addresses = {str(member.address) for member in layout.topology.members.values()}
     for snapshot, node in itertools.product(snapshots, layout.primaries):
         cluster_id, name = (as_text(snapshot.aux.get(field, b"")) for field in (CLUSTER_ID_AUX, CLUSTER_NAME_AUX))
-        source, target = name or cluster_id, node.cluster_name or node.cluster_id or str(node.address)
-        if node.key_count and cluster_id not in ("", node.cluster_id) and source != target:
-            problem = f"{snapshot.name} is from the cluster '{source}', and would overwrite keys of '{target}'"
+        source = name or cluster_id or min(snapshot.addresses, default="")
+        target = node.cluster_name or node.cluster_id or str(node.address)
+        is_own = cluster_id == node.cluster_id if cluster_id else not addresses.isdisjoint(snapshot.addresses)
+        if node.key_count and not is_own and source not in ("", target):
+            problem = f"{snapshot.name} is from '{source}', and would overwrite keys of '{target}'"
             yield Loss(Risk.DATA, problem, "Check the address")
 
 

@@ -164,6 +164,26 @@ def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Proc
     assert nodes["shop"].call("GET", "k") == b"staging"
 
 
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_backup_without_a_cluster_id_overwrites_only_its_own_source(
+    processes: Processes, tmp_path: Path, is_cluster: bool
+) -> None:
+    source, other = nodes = [processes.node(cluster_enabled="yes" if is_cluster else "no") for _ in range(2)]
+    for node in nodes:
+        if is_cluster:
+            node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+            wait_until(lambda node=node: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "it serves")
+        node.call("SET", "k", node.port)
+    succeed("backup", tmp_path / "b", "--cluster", source.port)
+
+    restore = "restore", tmp_path / "b", "--replace", "--cluster"
+    assert "--allow-data-loss" in run(*restore, other.port).output
+    assert int(other.call("GET", "k")) == other.port
+    succeed(*restore, source.port)
+    succeed(*restore, other.port, "--allow-data-loss")
+    assert int(other.call("GET", "k")) == source.port
+
+
 def test_restore_does_not_choose_an_emptied_backup(processes: Processes, tmp_path: Path) -> None:
     node, root = processes.node(), tmp_path / "saved"
     node.call("SET", "key", 1)
