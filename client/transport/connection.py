@@ -129,9 +129,11 @@ class Connection:
         self.wire.begin(encode_command(to_args(args)), 0)
         deadline = clock.monotonic() + self.timeout_ms / 1000
         while self.wire.wants_write:
-            if not self.wire.wait_any((deadline - clock.monotonic()) * 1000):
+            left_ms = (deadline - clock.monotonic()) * 1000
+            if left_ms <= 0 or not self.wire.wait_any(left_ms):
                 raise self.wire.close_as_timed_out(self.timeout_ms)
             self.wire.on_writable()
+            self.wire.receive()  # Otherwise an unread message would end every wait at once.
 
     def receive(self, timeout_ms: float | None = None) -> Any:
         """Return the next reply or push message. A ResponseError is returned, not raised."""
