@@ -57,6 +57,15 @@ def test_send_and_receive_serve_a_stream_of_messages(cluster: Any, node: Connect
         assert b'"ECHO" "seen"' in monitor.receive()
 
 
+def test_send_times_out_although_a_message_is_unread() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        connection = Connection(*listener.getsockname(), timeout_ms=100)
+        with connection, listener.accept()[0] as peer:
+            peer.sendall(b"+message\r\n")
+            with pytest.raises(RequestTimeoutError):
+                connection.send("SET", "key", bytes(64 << 20))
+
+
 def test_resp3_is_negotiated_on_request(cluster: Any) -> None:
     with Connection("127.0.0.1", cluster.ports[0], resp=3, decode_responses=True) as node:
         assert node.call("CONFIG", "GET", "port") == {"port": str(cluster.ports[0])}
