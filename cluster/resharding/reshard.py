@@ -16,7 +16,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from ..admin.connections import Access
 from ..admin.evictions import hold_eviction, require_no_evictions
 from ..admin.plan import Address, Move
-from ..admin.topology import ClusterIdentity, Member, Topology, read_topology
+from ..admin.topology import ClusterIdentity, Member, Topology, read_member, read_topology
 from ..admin.waiting import describe_disagreement, wait_for
 from ..errors import ClusterUnready, MigrationFailed, NodeRefused, NodeUnreachable
 from .migrate_keys import move_slot
@@ -214,12 +214,15 @@ class Resharder:
         self._checked_goals.add(goal)
 
     def _reject_stray_keys(self, primary: Member, slots: Collection[int]) -> None:
+        """Wait while the primary deletes stray keys, and raise MigrationFailed if any remain."""
         previous = None
         while problem := describe_stray_keys(primary, slots):
             if problem == previous:
                 raise MigrationFailed(self._summary(f"{problem}. Run `fix`, then try again."))
             previous = problem
-            time.sleep(_STRAY_KEYS_RECHECK_S)
+            self._wait_for(f"{primary.address} may be deleting stray keys", _STRAY_KEYS_RECHECK_S)
+            if not (primary := read_member(primary.connection)).is_primary:
+                return  # The node now has its primary's keys, and will refuse the migration.
 
     def _choose_batch(self, topology: Topology, source: Member, target: Member, goal: Goal) -> Batch:
         slots = [slot for slot in goal.slots if topology.owners.get(slot) == source.node_id][:BATCH_SLOTS_MAX]
@@ -312,11 +315,11 @@ class Resharder:
             raise MigrationFailed(self._summary(f"{FAILED_BATCHES_MAX} attempts failed. Last error: {text}"))
         self._wait_for(text)
 
-    def _wait_for(self, text: str) -> None:
+    def _wait_for(self, text: str, pause_s: float = _RETRY_PAUSE_S) -> None:
         self._report_event(text)
         if time.monotonic() - self._last_progress >= STALL_TIMEOUT_S:
             raise MigrationFailed(self._summary(f"no progress for {STALL_TIMEOUT_S:.0f} s: {text}"))
-        time.sleep(_RETRY_PAUSE_S)
+        time.sleep(pause_s)
 
     def _summary(self, text: str) -> str:
         progress = self.progress

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import pytest
@@ -14,8 +14,11 @@ from pyredis_cluster.cli.commands.main import cli
 from pyredis_cluster.errors import MigrationFailed
 from pyredis_cluster.gossip.model.slots import key_slot
 from pyredis_cluster.local.launcher import LaunchedCluster
+from pyredis_cluster.resharding import reshard
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 from pyredis_cluster.resharding.slot_keys import count_keys
+
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -84,6 +87,27 @@ def test_backup_and_reshard_reject_stray_keys(nodes: tuple[Member, Member], tmp_
     assert count_keys(target.connection, [SLOT]) == [5]
     assert_fix_recovers_all_keys(source)
     assert run(source, "backup", tmp_path / "backup").exit_code == 0
+
+
+def test_reshard_ends_when_another_tool_has_drained_its_source(
+    nodes: tuple[Member, Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The drained source follows the target, and so has keys of slots that it does not own."""
+    source, target = nodes
+    assert_fix_recovers_all_keys(source)
+    source.connection.call("SET", "b", "in an early batch")
+    goals, describe = [Goal(frozenset({target.node_id}), tuple(source.myself.slots))], reshard.describe_stray_keys
+
+    def drain_first(primary: Member, slots: Collection[int]) -> str | None:
+        if primary.node_id != source.node_id:
+            return describe(primary, slots)
+        monkeypatch.undo()
+        Resharder([source.address], Access(), goals, lambda _: None).run()
+        wait_until(lambda: read_member(source.connection).link_up, "the source follows the target")
+        return describe(primary, slots)
+
+    monkeypatch.setattr(reshard, "describe_stray_keys", drain_first)
+    Resharder([source.address], Access(), goals, lambda _: None).run()
 
 
 def test_fix_recovers_keys_when_only_the_source_has_the_slot_open(nodes: tuple[Member, Member]) -> None:
