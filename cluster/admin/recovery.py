@@ -121,14 +121,11 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
     if absent := [each for each in primary.awaited_ids if each in topology.unreachable]:
         return _suggest_start(topology, absent, "which may have later writes")
     if "damaged" in primary.info.get("cluster_data_flags", ""):
-        repair = f"{primary.address} has damaged files. Stop it, and see what `inspect --repair` would keep."
-        return repair if best is primary else f"{repair} If {best.address} has more, {promotion}."
-    if best is not primary and topology.is_sync and not primary.copy.has_data:
-        return (
-            f"{primary.address} has started without its data, and {best.address} may lack acknowledged writes. "
-            f"Restart {primary.address} with the right directory and volume. "
-            f"If its files are gone for good, {promotion}."
+        repair = (
+            f"{primary.address} has rejected its data files, and its log says why. Stop it, and check its directory "
+            "and volume. If the files are damaged, see what `inspect --repair` would keep."
         )
+        return repair if best is primary else f"{repair} If {best.address} has more, {promotion}."
     if best is not primary:
         return f"{best.address} has more data than its restarted primary. If it is not elected, {promotion}."
     # A primary with keys cannot be removed. It has a remedy of its own.

@@ -390,8 +390,7 @@ class Leadership:
     def _wait_for(self, copies: list[Copy]) -> None:
         was_outranked = any(copy.position is not None for copy in self.awaited)
         if not was_outranked and any(copy.position is not None for copy in copies):
-            advice = "If the replica does not take over, run `pyredis-cluster check`."
-            self._outbox.log("warning", f"A replica has more data than this node, which therefore waits. {advice}")
+            self._outbox.log("warning", "A replica has more data than this node. Waiting for it to take over.")
         self.awaited = copies
 
     def _nominate(self, copy: Copy) -> None:

@@ -214,10 +214,6 @@ class Copies:
         # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
         final = self._myself.record.final_position
         has_lost_data = self.position() < final or self._has_lost_its_files()
-        # 1. B leaves the set, and A acknowledges more writes. 2. A restarts with a wrong `dir`, or with damaged files.
-        # 3. If B led now, it would overwrite the writes that an operator could have got back.
-        has_member_with_data = any(known.lists(node.id) and copy.has_data for node, copy in reports.items())
-        may_be_restored = self._replication.is_damaged() or (self._has_lost_its_files() and not has_member_with_data)
         for node, copy in reports.items():
             is_in_time = self._is_in_time(node, asked_at_ms)
             is_expected = is_in_time and not node.is_down
@@ -227,7 +223,9 @@ class Copies:
                 yield replace(copy, position=position, is_required=True, is_expected=is_expected)
             else:
                 is_required = node is self._myself or is_in_time or has_lost_data
-                can_lead = copy.can_lead and (not may_be_restored or NO_DATA < final <= (copy.position or NO_DATA))
+                can_lead = copy.can_lead and (
+                    not self._replication.is_damaged() or NO_DATA < final <= (copy.position or NO_DATA)
+                )
                 yield replace(
                     copy, can_lead=can_lead, is_intact=False, is_required=is_required, is_expected=is_expected
                 )

@@ -33,10 +33,6 @@ class Copy:
     is_primary: bool = False
     priority: int = DEFAULT_PRIORITY
 
-    @property
-    def has_data(self) -> bool:
-        return self.position is not None and self.position > NO_DATA
-
     def is_better_than(self, other: Copy) -> bool:
         """Return whether this copy has later data than `other`, or the same data and better health."""
         return (self.position or NO_DATA, self.is_healthy) > (other.position or NO_DATA, other.is_healthy)

@@ -6,23 +6,28 @@ import logging
 from collections.abc import Iterable
 
 from pyredis_cluster.gossip.core import ClusterCore
+from pyredis_cluster.gossip.model.position import Position
 from pyredis_cluster.gossip.model.slot_set import mask_of
 
 from ..execution.context import NodeContext
-from ..storage.codecs.errors import ForeignDataError
+from ..storage.codecs.errors import WrongDataError
 from ..storage.journal.epoch import SENTINEL_SHARD_ID
 from ..storage.keyspace.keyspace import Keyspace
 
 log = logging.getLogger("pyredis")
 
-FOREIGN_DATA_REMEDY = (
+_FOREIGN_DATA_REMEDY = (
     "Check `dir`, `cluster-enabled` and `cluster-config-file`. To start empty, move the data files away. To serve "
     "these keys here, although their shard may be serving them too, start once with `cluster-allow-data-loss yes`"
+)
+_LOST_DATA_REMEDY = (
+    "Check `dir`, `appenddirname` and the volume. If the files are gone for good, and no other node has the shard's "
+    "writes, start once with `cluster-allow-data-loss yes`"
 )
 
 
 def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
-    """Raise ForeignDataError unless the loaded keys belong to this node's shard.
+    """Raise WrongDataError unless the loaded keys belong to this node's shard.
 
     Args:
         context: The node, whose files have just been loaded. A standalone server's and Redis's files name no shard.
@@ -36,7 +41,8 @@ def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
         return
     if shard_id in ("", SENTINEL_SHARD_ID):
         if core is not None and (slot := _find_foreign_slot(core, context.keyspace)) is not None:
-            raise ForeignDataError(f"The data files name no shard, and have keys of another shard's slot {slot}")
+            problem = f"The data files name no shard, and have keys of another shard's slot {slot}"
+            raise WrongDataError(f"{problem}. {_FOREIGN_DATA_REMEDY}")
         return
     if core is None:
         problem = "" if context.state.is_replica else "`cluster-enabled` is off"
@@ -46,7 +52,25 @@ def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
         is_member = shard_id == core.myself.record.shard_id
         problem = "" if is_member else f"{context.config.cluster_config_file} names another shard"
     if problem and any(map(len, context.keyspace.databases)):
-        raise ForeignDataError(f"The data files have the keys of the cluster shard {shard_id[:8]}, but {problem}")
+        problem = f"The data files have the keys of the cluster shard {shard_id[:8]}, but {problem}"
+        raise WrongDataError(f"{problem}. {_FOREIGN_DATA_REMEDY}")
+
+
+def require_latest_data(context: NodeContext, core: ClusterCore, *, offset: int, lacks_aof: bool) -> None:
+    """Raise WrongDataError if this node's shard is in sync mode, and the node can tell that its files lack writes.
+
+    `offset` is the replication offset of the loaded data.
+    """
+    # 1. All members of the in-sync set restart with a wrong `dir`. 2. An empty or stale copy leads, and takes writes.
+    # 3. The operator corrects `dir`, and that copy overwrites the good ones.
+    config, myself = context.config, core.myself
+    is_guaranteed = core.durability.set_of(myself) is not None and (core.my_primary() or myself).serves_slots
+    if config.cluster_allow_data_loss or not (config.appendonly and is_guaranteed):
+        return
+    if lacks_aof:
+        raise WrongDataError(f"This node's shard is in sync mode, but its AOF is missing. {_LOST_DATA_REMEDY}")
+    if Position(*context.journal.epoch.position(offset)[1:]) < myself.record.final_position:
+        raise WrongDataError(f"The data files are from before this node's last shutdown. {_LOST_DATA_REMEDY}")
 
 
 def _find_foreign_slot(core: ClusterCore, keyspace: Keyspace) -> int | None:

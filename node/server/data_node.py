@@ -22,7 +22,7 @@ from ..cluster.driver import CoreDriver
 from ..cluster.durability import Durability
 from ..cluster.fence import Fence
 from ..cluster.gateway.gateway import Gateway
-from ..cluster.loaded_slots import FOREIGN_DATA_REMEDY, require_own_data
+from ..cluster.loaded_slots import require_latest_data, require_own_data
 from ..cluster.local_data import LocalData
 from ..cluster.migration.migrations import Migrations
 from ..cluster.nodes_file import NodesFile
@@ -62,7 +62,7 @@ from ..protocol.errors import CommandError
 from ..replication.replication import Replication, Shard
 from ..scripting.running import ScriptRunner
 from ..scripting.scripting import Scripting
-from ..storage.codecs.errors import DamageError, ForeignDataError, LoadError
+from ..storage.codecs.errors import DamageError, LoadError, WrongDataError
 from ..storage.keyspace.database import Database
 from ..storage.keyspace.metadata import Changes, Entries
 from .base import Server
@@ -183,7 +183,7 @@ class DataNode(Server):
             aof,
             self.replication,
             self.create_replay_client,
-            check_owner=lambda: require_own_data(context, self._cluster.core if self._cluster else None),
+            check_data=self._check_loaded_data,
             rejects_all_commands=self._protection.is_exposed,
         )
         self.migrate_links = MigrateLinks(self.connector)
@@ -529,18 +529,24 @@ class DataNode(Server):
         try:
             await self.loader.load()
             self._protection.on_data_loaded(has_keys=any(map(len, self.keyspace.databases)))
-        except (DamageError, ForeignDataError) as error:
+        except (DamageError, WrongDataError) as error:
             core = self._cluster and self._cluster.core
             if not (self.state.is_replica or (core and core.copies.holders(core.myself)[1:])):
-                repair = f"To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`"
-                remedy = repair if isinstance(error, DamageError) else FOREIGN_DATA_REMEDY
-                raise LoadError(f"{str(error).rstrip('.')}. {remedy}. Exiting.") from error
+                repair = f" To see what can be saved, run `pyredis-cluster inspect --repair {HOST.getcwd()}`."
+                remedy = repair if isinstance(error, DamageError) else ""
+                raise LoadError(f"{str(error).rstrip('.')}.{remedy} Exiting.") from error
             self.loader.discard_damaged(error)
         self.heap.purge()  # Decoding a large collection takes several times its final size.
         self.append_only.open()
         self.on_data_loaded()
         for hook in self._after_load:
             hook()
+
+    def _check_loaded_data(self, offset: int) -> None:
+        core = self._cluster.core if self._cluster else None
+        require_own_data(self.context, core)
+        if core is not None:
+            require_latest_data(self.context, core, offset=offset, lacks_aof=self.loader.lacks_aof)
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()

@@ -46,8 +46,8 @@ class Loader:
     append_only: AppendOnlyFile
     replication: Replication
     create_client: Callable[[], Client]
-    check_owner: Callable[[], None]
-    """Called once the keys are loaded, and before any file is changed. It may raise LoadError."""
+    check_data: Callable[[int], None]
+    """Called with the loaded data's replication offset, before any file is changed. It may raise LoadError."""
     rejects_all_commands: bool
     """Set if the node may have to refuse the data. During the load, a stranger could otherwise set its own password."""
 
@@ -56,6 +56,8 @@ class Loader:
         self.loading: FileLoad | AofLoad | None = None
         self._files_error: LoadError | None = None
         self._saved_aof_bytes = 0
+        self.lacks_aof = False
+        """Whether there is no AOF, and no RDB file shows that the AOF was off."""
         self.keys_loaded = 0
         self.keys_expired = 0
 
@@ -88,6 +90,7 @@ class Loader:
         both = DataFiles(files, self.persistence.rdb_path)
         files.id = both.read_id() or files.id
         if not files.manifest.files:
+            self.lacks_aof = not self.persistence.has_file or both.was_aof_on()
             return Latest.RDB if self.persistence.has_file else Latest.EITHER
         files.has_own_data = self._config.appendonly
         if self._config.appendonly and self._config.rdbchecksum and both.may_hide_later_data():
@@ -146,6 +149,7 @@ class Loader:
             raise self._files_error
         load = self.loading
         if load is None:
+            self.check_data(0)
             return
         started_ns = HOST.monotonic_ns()
         try:
@@ -162,7 +166,7 @@ class Loader:
         if isinstance(load, FileLoad):
             self.context.journal.load_aux(load.aux)
             self._finish_rdb_load(load)
-        self.check_owner()
+        self.check_data(_read_offset(load) or 0)
         self._replace_older_file(load)
         self._set_loading(None)
         self.persistence.reset_changes(0)
@@ -174,7 +178,7 @@ class Loader:
         """Go on without any data. The files stay until a full sync, so that a restart finds the damage again."""
         log.warning("%s. This node serves nothing until it has a good copy from another.", str(error).rstrip("."))
         self.context.state.is_damaged = True
-        self.append_only.files.has_own_data |= isinstance(self.loading, AofLoad)
+        self.append_only.files.has_own_data |= self._config.appendonly or isinstance(self.loading, AofLoad)
         self.append_only.files.renew_id()  # The damage may be a file with another node's ID.
         self._clear()
         self.context.journal.load_aux({})
@@ -230,11 +234,11 @@ class Loader:
         """Restore the replication ID and offset from the loaded file, which allows partial resynchronization."""
         aux = load.aux
         replid, _, branches = aux.get(b"repl-id", b"").partition(b" ")  # The AOF has `Replication.history` there.
-        offset = aux.get(b"repl-offset", b"")
+        offset = _read_offset(load)
         database = aux.get(b"repl-stream-db", b"0")
         in_range = database.isdigit() and int(database) < len(self.context.keyspace.databases)
-        if len(replid) == 40 and replid.isalnum() and offset.isdigit() and in_range:
-            self.replication.restore(replid.decode(), int(offset), int(database), branches or aux.get(LINEAGE_AUX, b""))
+        if len(replid) == 40 and replid.isalnum() and offset is not None and in_range:
+            self.replication.restore(replid.decode(), offset, int(database), branches or aux.get(LINEAGE_AUX, b""))
             self._journal_expired(load)
         elif isinstance(load, AofLoad):
             self.replication.guard.has_redis_aof = load.may_be_from_redis
@@ -306,6 +310,11 @@ class Loader:
             "loading_loaded_perc": f"{load.bytes_loaded * 100 / max(1, load.bytes_total):.2f}",
             "loading_eta_seconds": elapsed_seconds * remaining_bytes // (load.bytes_loaded + 1),
         }
+
+
+def _read_offset(load: FileLoad | AofLoad) -> int | None:
+    offset = load.aux.get(b"repl-offset", b"")
+    return int(offset) if offset.isdigit() else None
 
 
 def _reject(client: Client, command: Command, args: list[bytes]) -> CommandError | None:

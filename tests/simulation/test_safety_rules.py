@@ -234,13 +234,7 @@ def test_cluster_restarts_with_the_only_copy_last(stage: Stage) -> None:
     stage.sleep(1.5)
 
 
-@history(
-    {
-        "waiting for the files of the set": in_core(
-            "recovery.copies:Copies._sync_before_leading", "not has_member_with_data", "False"
-        )
-    }
-)
+@history({"missing AOFs": Edit("cluster.loaded_slots:require_latest_data", "if lacks_aof:", "if False:")})
 def test_only_member_starts_without_its_files(stage: Stage) -> None:
     a, _, c, *_ = add_witness(stage)
     stage.kill(c)

@@ -27,5 +27,5 @@ class DamageError(LoadError):
         super().__init__(f"{path} is damaged{f' at offset {offset}' if offset else ''}: {reason}")
 
 
-class ForeignDataError(LoadError):
-    """The files are intact, but belong to a shard of which this node is no member."""
+class WrongDataError(LoadError):
+    """The files are intact, but are not the ones that this node has last written. The message includes the remedy."""

@@ -379,35 +379,106 @@ def test_remedy_for_a_lost_shard_works_beside_a_witness(processes: SimulatedProc
 
 
 @pytest.mark.parametrize("is_undone", [False, True])
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize(
+    ("left", "number"), [("nothing", signal.SIGKILL), ("dump.rdb", signal.SIGKILL), ("appendonlydir/*", signal.SIGTERM)]
+)
 @in_virtual_time
 def test_stale_replica_does_not_replace_the_only_member_that_starts_without_its_files(
-    processes: SimulatedProcesses, number: int, is_undone: bool
+    processes: SimulatedProcesses, left: str, number: int, is_undone: bool
 ) -> None:
     primary, replica, _ = nodes = start_nodes(processes, 3, "sync")
     meet(*nodes)
     replicate(replica, primary)
+    primary.call("SAVE")
+    old = primary.read_files(left)
     increment(primary, replicas=1)
     replica.kill(signal.SIGTERM)
     increment(primary)
     primary.kill(number)
-    files = primary.read_files("appendonlydir/*")
-    primary.remove("appendonlydir")
+    files = swap_data_files(primary, old)
     replica.start()
-    primary.start()
-    wait_until(lambda: primary.info("cluster")["cluster_awaited_nodes"], "the primary waits")
-    time.sleep(10)
-    assert "has started without its data" in run_tool(replica, "check")
-    if is_undone:
-        primary.kill()
-        primary.remove(*primary.read_files("appendonlydir/*"))
-        primary.write_files(files)
+    for _ in range(2):
         primary.start()
-    else:
-        follow_remedy(replica)
-    leader = primary if is_undone else replica
-    wait_until(lambda: is_serving(leader), "the shard is up")
+        wait_until(lambda: primary.info("cluster")["cluster_awaited_nodes"], "the primary waits")
+        time.sleep(10)
+        assert "volume" in run_tool(replica, "check")
+        primary.kill()
+    if is_undone:
+        swap_data_files(primary, files)
+    primary.start()
+    if not is_undone:
+        run_tool(replica, "failover", "--force", "--allow-data-loss", f"{replica.host}:{replica.port}")
+    leader, follower = (primary, replica) if is_undone else (replica, primary)
+    wait_until(lambda: is_serving(leader) and in_sync(follower), "the shard is up")
     assert leader.call("GET", KEY) == (b"3" if is_undone else b"2")
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@in_virtual_time
+def test_shard_in_sync_mode_does_not_serve_if_all_members_start_without_their_files(
+    processes: SimulatedProcesses, number: int, is_undone: bool
+) -> None:
+    primary, replica, voter = nodes = start_nodes(processes, 3, "sync")
+    meet(*nodes)
+    replicate(replica, primary)
+    wait_until(lambda: int(primary.info("cluster")["cluster_sync_replicas"]), "the replica has joined the set")
+    files = {}
+    for node in (primary, replica):
+        node.kill(number)
+        files[node] = swap_data_files(node, {})
+    for node in (primary, replica):
+        node.start()
+    time.sleep(10)
+    assert not is_serving(primary) and not is_serving(replica)
+    assert "AOF is missing" in primary.log() and "volume" in run_tool(voter, "check")
+    for node in (primary, replica):  # One at a time, as in a rollout.
+        node.kill(signal.SIGTERM)
+        if is_undone:
+            swap_data_files(node, files[node])
+        else:
+            node.arguments += ["--cluster-allow-data-loss", "yes"]
+        node.start()
+        time.sleep(3)
+    wait_until(lambda: is_serving(primary) or is_serving(replica), "the shard is up")
+    assert (primary if is_primary(primary) else replica).call("GET", KEY) == (b"1" if is_undone else None)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [(), ("aof-checksum", "no"), ("aof-use-rdb-preamble", "no"), ("appendfsync", "no"), ("appendonly", "no")],
+)
+@pytest.mark.parametrize("save", ["SAVE", "NOSAVE"])
+@in_virtual_time
+def test_clean_shutdown_in_sync_mode_is_not_taken_for_a_loss(
+    processes: SimulatedProcesses, settings: tuple[str, ...], save: str
+) -> None:
+    """Pings and messages advance the offset without changing a key. A restart turns the AOF on again."""
+    primary, replica, _ = nodes = start_nodes(processes, 3, "sync")
+    meet(*nodes)
+    replicate(replica, primary)
+    primary.call("CONFIG", "SET", "repl-ping-replica-period", 1, "shutdown-on-sigterm", save, *settings)
+    primary.call("BGREWRITEAOF")
+    time.sleep(1)
+    primary.call("INCR", KEY)
+    primary.call("SPUBLISH", KEY, "message")
+    time.sleep(3)
+    replica.kill()
+    time.sleep(3)
+    primary.call("SPUBLISH", KEY, "message")
+    primary.kill(signal.SIGTERM)
+    primary.start()
+    replica.start()
+    wait_until(lambda: is_serving(primary) or is_serving(replica), "the shard is up")
+    assert "serves nothing" not in primary.log()
+
+
+def swap_data_files(node: SimulatedServer, files: dict[str, bytes]) -> dict[str, bytes]:
+    """Give a stopped node other data files, and return the former ones."""
+    former = node.read_files("appendonlydir/*") | node.read_files("dump.rdb")
+    node.remove(*former)
+    node.write_files(files)
+    return former
 
 
 @in_virtual_time

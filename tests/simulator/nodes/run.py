@@ -20,7 +20,6 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from . import checks
 from .bugs import BUGS
 from .faults import FAULTS, Injection
-from .faults.failovers import give_up_lost_files
 from .faults.sentinel import keep_diverged_primary
 from .invariants import ElectionAudit, NodeAudit, RestartAudit, SentinelAudit
 from .load import BURST_S, CREATE_INDEX, INDEX, Load
@@ -212,8 +211,6 @@ class Run:
     def _recover(self, world: World) -> str | None:
         if world.sentinels:
             keep_diverged_primary(world, self._truth)
-        elif world.settings.is_cluster:
-            give_up_lost_files(world, self._truth)
         return checks.find_unrecovered(world)
 
     def _settle(self) -> None:

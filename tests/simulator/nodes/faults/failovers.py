@@ -5,14 +5,10 @@ from __future__ import annotations
 import signal
 from contextlib import ExitStack
 
-from pyredis_cluster.admin.losses import Risk
-from pyredis_cluster.admin.membership import fail_over
-from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import OperatorError
 
 from ..settings import Settings
-from ..truth.truth import Truth
 from ..world import Node, World
 from .injection import FAULTS, Injection, Steps, fault
 
@@ -51,25 +47,6 @@ def failover_with_lag(run: Injection) -> Steps:
         promotion = "+switch-master" if world.sentinels else "election won"
         world.timeline.wait_for_line(promotion, 3 * world.settings.timeout_ms / 1000)
         yield
-
-
-def give_up_lost_files(world: World, truth: Truth) -> None:
-    """Promote a replica if a shard in sync mode waits for files that the members of its in-sync set have lost."""
-    if not all(node.is_ready for node in world.data_nodes):
-        return
-    for primary in world.data_nodes:
-        core, sync_set = primary.core, primary.core.durability.set_of(primary.core.myself)
-        has_waited = world.scheduler.now_s > primary.ready_s + 2 * world.settings.timeout_ms / 1000
-        if not (sync_set and core.myself.is_primary and core.leadership.is_recovering and has_waited):
-            continue
-        with_data = [each for each in world.data_nodes if each.data.journal.offset]
-        replicas = [each for each in with_data if each.core.myself.primary_id == core.myself.id]
-        if replicas and not any(sync_set.lists(each.core.myself.id) for each in with_data):
-            world.timeline.note("", f"[the operator gives up the files of {primary}]")
-            for replica in replicas:
-                truth.rules.on_forced(replica)
-            with read_topology([primary.address], world.access) as topology:
-                fail_over(topology, core.myself.id, "FORCE", allowed=[Risk.DATA])
 
 
 def _can_lose(world: World, node: Node) -> bool:

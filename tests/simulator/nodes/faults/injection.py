@@ -85,3 +85,13 @@ class Injection:
 
     def sleep_up_to(self, seconds: float) -> None:
         self.world.scheduler.sleep(self.rng.uniform(0, seconds) * self.world.settings.slowdown)
+
+    def start_or_undo(self, node: Node, undo: Callable[[], object]) -> Steps:
+        """Start a node with wrong files. If the node rejects its data, the operator stops it and undoes the mistake."""
+        last_ready_s, node.may_exit = node.ready_s, True
+        node.start()
+        yield
+        if node not in self.world.retired and (node.ready_s == last_ready_s or node.data.state.is_damaged):
+            self.hit(node, detail="is undone")
+            node.machine.cut_power()
+            undo()

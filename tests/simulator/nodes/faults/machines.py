@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
+from contextlib import suppress
 from copy import deepcopy
 from functools import partial
 from itertools import count, product
@@ -11,12 +12,14 @@ from math import inf
 from random import Random
 
 from pyredis_cluster.chaos.damage import DAMAGES
+from pyredis_cluster.gossip.model import nodes_conf
+from pyredis_cluster.gossip.model.errors import CorruptedConfig
 
 from ..machine.disk import Directory, File
 from ..machine.network import StreamSocket
 from ..machine.process import CALL_COST_NS, MEMORY_BYTES, Machine
 from ..settings import Settings
-from ..world import DATA_DIRECTORY, Node
+from ..world import DATA_DIRECTORY, NODES_FILE, Node
 from .injection import FAULTS, Injection, Steps, fault
 
 _VOTE_FILES = ("nodes.conf", "nodes.conf.catalog")
@@ -247,16 +250,36 @@ def slow_disk(run: Injection) -> Steps:
 
 
 def _replace_files(run: Injection, node: Node, files: Directory) -> Steps:
-    """Restart with other data files. Its votes stay, because a node must not vote after it has lost those."""
+    """Restart with other data files. In sync mode, the operator undoes that if the node gets no good copy."""
+    may_reject = _has_saved_sync_set(node)
+    if may_reject and node.may_exit:  # Another fault will put a file back.
+        return
     node.machine.cut_power()
+    original = _swap_files(run, node, files)
+    node.may_exit |= may_reject
+    yield
+    if may_reject:
+        yield from run.start_or_undo(node, partial(_swap_files, run, node, original))
+    node.start()
+
+
+def _has_saved_sync_set(node: Node) -> bool:
+    with suppress(FileNotFoundError, CorruptedConfig):
+        file = node.machine.disk.find(NODES_FILE)
+        return isinstance(file, File) and bool(file.data and nodes_conf.load(file.data.decode()).sync_sets)
+    return False
+
+
+def _swap_files(run: Injection, node: Node, files: Directory) -> Directory:
+    """Return the former files. The node's votes stay, because a node must not vote after it has lost those."""
     directory = node.machine.disk.find(DATA_DIRECTORY)
     assert isinstance(directory, Directory)
+    original = deepcopy(directory)
     changes: dict[str, File | Directory | None] = dict.fromkeys(directory.entries) | deepcopy(files.entries)
     directory.change({name: inode for name, inode in changes.items() if name not in _VOTE_FILES})
     node.machine.disk.sync_all()
     run.truth.on_files_changed(node)
-    yield
-    node.start()
+    return original
 
 
 @fault(0.5, applies=lambda settings: _has_files(settings) and settings.replicas)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from copy import deepcopy
 from functools import partial
@@ -205,19 +205,8 @@ def old_nodes_conf(run: Injection) -> Steps:
     node.forgotten_promises.update(current.promises.values())
     yield
     if restored.records[current.my_id].shard_id != current.records[current.my_id].shard_id:
-        yield from _start_in_another_shard(run, node, partial(put_file, disk, NODES_FILE, original))
+        yield from run.start_or_undo(node, partial(put_file, disk, NODES_FILE, original))
     node.start()
-
-
-def _start_in_another_shard(run: Injection, node: Node, undo: Callable[[], None]) -> Steps:
-    """Start a node whose nodes.conf does not match its data. If it rejects the data, the operator steps in."""
-    last_ready_s, node.may_exit = node.ready_s, True
-    node.start()
-    yield
-    if node not in run.world.retired and (node.ready_s == last_ready_s or node.data.state.is_damaged):
-        run.hit(node, detail="is undone")
-        node.machine.cut_power()
-        undo()
 
 
 def start_as_duplicate(run: Injection, originals: Sequence[Node]) -> Steps:

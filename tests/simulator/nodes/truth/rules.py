@@ -29,7 +29,6 @@ ASKS = "a replica asks the other replicas for their positions, and waits at leas
 FINAL = "it publishes its final position, and no replica with less is elected while it is down."
 REQUIRED = "A copy may lead if it is *intact*, or if every *required* copy has reported and none has a higher position."
 NO_DEADLINE = "waits only about one node timeout for a replica that is down, unless its files are missing"
-LOST_FILES = "a replica outside the set does not take over by itself"
 HANDOVER = "`SENTINEL FAILOVER` while the primary is reachable and not marked down | None"
 IN_SYNC = "a replica is promoted only if it has been in sync with the primary since the replica started"
 HAS_EPOCH = "A primary writes only under an epoch that it has won"
@@ -161,27 +160,18 @@ class ClusterRules(Rules):
             return False
         return failover.stages["elected"] - min(failover.stages.values()) <= core.clock.stretch_ms(FORCE_MS)
 
-    def _list_sync_claims(self, shard: Shard, winner: Copy) -> Iterator[Claim]:
-        """Require the members of the old leader's last set, unless a majority may since have accepted a smaller one.
-
-        If every possible member has lost its files, only an operator may give up the old leader's writes.
-        """
+    @staticmethod
+    def _list_sync_claims(shard: Shard, winner: Copy) -> Iterator[Claim]:
+        """Require the members of the old leader's last set, unless a majority may since have accepted a smaller one."""
         if (old := shard.leader) is None:
             return
         later = [
             each for proposer, each in shard.proposals if proposer is not winner and each.supersedes(shard.sync_set)
         ]
-        listed = []
         for copy in shard.members.values():
-            is_listed = [bool(each and each.lists(copy.data.cluster.my_id)) for each in (shard.sync_set, *later)]
-            if any(is_listed) or copy.node is old.node:
-                listed.append(copy)
-            if all(is_listed) or copy.node is old.node:
+            is_member = all(each and each.lists(copy.data.cluster.my_id) for each in (shard.sync_set, *later))
+            if is_member or copy.node is old.node:
                 yield Claim.for_all_of(copy, SYNCHRONOUS)
-        if not listed or old in listed or winner in listed or winner.node in self._forced:
-            return
-        if all(each.is_persistent and each.has_loaded_nothing and not each.has_followed for each in listed):
-            yield Claim(old, [shard.history.head], LOST_FILES)
 
     def _list_async_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         core, old = winner.data.cluster.core, shard.leader
