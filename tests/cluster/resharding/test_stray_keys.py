@@ -95,7 +95,7 @@ def test_reshard_ends_when_another_tool_has_drained_its_source(
     """The drained source follows the target, and so has keys of slots that it does not own."""
     source, target = nodes
     assert_fix_recovers_all_keys(source)
-    source.connection.call("SET", "b", "in an early batch")
+    source.connection.pipeline([("SET", "b", "in an early batch"), ("SET", "x", "in the last batch")])
     goals, describe = [Goal(frozenset({target.node_id}), tuple(source.myself.slots))], reshard.describe_stray_keys
 
     def drain_first(primary: Member, slots: Collection[int]) -> str | None:
