@@ -84,10 +84,22 @@ def test_queued_changes_of_indexes_may_outlast_a_recovery(world: World) -> None:
         for number in range(20):
             connection.send("FT.CREATE", f"index{number}", "SCHEMA", "n", "NUMERIC")
         world.scheduler.sleep(1)
-        checks._wait_for_index_changes(world)
+        checks._wait_for_queued_changes(world)
     assert world.scheduler.now_s - started_s > world.recovery_timeout_s
     settle(world)
     assert len(node.call("FT._LIST")) == 20
+
+
+@simulated(topology="cluster", shards=3, replicas=0, slow_s=0.4)
+def test_queued_changes_of_settings_are_awaited(world: World) -> None:
+    node = world.nodes[0]
+    for number in range(10):
+        with closing(world.access.connect(node.address)) as connection:
+            connection.send("CATALOG", "SET", "hz", 11 + number)
+            world.scheduler.sleep(0.01)
+    world.scheduler.sleep(2)
+    checks._wait_for_queued_changes(world)
+    assert node.data.catalog.catalog.stamp.version >= 10
 
 
 @simulated(topology="sentinel")

@@ -12,7 +12,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
-from pyredis_cluster.node.execution.client import BlockedState, Client
+from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 from pyredis_cluster.node.storage.types.list.value import List
 from pyredis_cluster.node.storage.types.packed import kind_of
@@ -70,29 +70,27 @@ def _find_catalog_lag(world: World) -> str | None:
     return None
 
 
-def _list_index_changes(world: World) -> list[BlockedState]:
-    waits = (client.blocked for node in world.data_nodes if node.is_ready for client in node.data.blocking.clients)
-    return [each for each in waits if each and each.command.name.startswith("ft.") and each.command.is_write]
+def _list_queued_changes(world: World) -> list[object]:
+    """Return the clients' unfinished changes of indexes, users and settings."""
+    nodes = [node.data for node in world.data_nodes if node.is_ready]
+    waits = (client.blocked for node in nodes for client in node.blocking.clients)
+    of_indexes = [each for each in waits if each and each.command.name.startswith("ft.") and each.command.is_write]
+    return [*of_indexes, *(each for node in nodes if node.catalog for each in node.catalog._admin_queue.pending)]
 
 
-def _wait_for_index_changes(world: World) -> None:
+def _wait_for_queued_changes(world: World) -> None:
     """Let the nodes finish the changes that clients have already sent, even if those clients have left.
 
     No deadline fits a queue of any length. But the nodes must serve in time, and must keep finishing changes.
-    An operator's earlier changes take turns with those of indexes.
     """
 
-    def list_queued() -> list[object]:
-        catalogs = [node.data.catalog for node in world.data_nodes if node.is_ready and node.data.catalog]
-        return [*_list_index_changes(world), *(each for catalog in catalogs for each in catalog._admin_queue.pending)]
-
     def find_stall() -> str | None:
-        return "no change of the catalog ends" if {*map(id, queued)} <= {*map(id, list_queued())} else None
+        is_stalled = {*map(id, queued)} <= {*map(id, _list_queued_changes(world))}
+        return "no change of the catalog ends" if is_stalled else None
 
-    if _list_index_changes(world):
+    if _list_queued_changes(world):
         world.wait_until("unavailable", lambda: find_outage(world))
-    while _list_index_changes(world):
-        queued = list_queued()
+    while queued := _list_queued_changes(world):
         world.wait_until("stalled", find_stall)
 
 
@@ -103,7 +101,7 @@ def allowing_agreement(world: World, load: Load) -> Iterator[None]:
         yield
         return
     with load.swarm.pausing("create-index"):
-        _wait_for_index_changes(world)
+        _wait_for_queued_changes(world)
         yield
 
 
