@@ -6,6 +6,7 @@ The cluster's shape varies with the seed. Each failure is printed with the comma
 from __future__ import annotations
 
 import gc
+import multiprocessing
 import sys
 import time
 from argparse import ArgumentParser
@@ -84,7 +85,7 @@ def soak(
 ) -> Tally:
     """Run the chunks in `jobs` processes, appending a line for each to `report`."""
     total = Tally()
-    with ProcessPoolExecutor(jobs) as pool, report.open("a") as out:
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool, report.open("a") as out:
         pending = {pool.submit(play, seeds, minutes, faults, durability): seeds for seeds in chunks}
         for future in as_completed(pending):
             seeds = pending[future]
