@@ -18,6 +18,7 @@ from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.node.execution.pausing import PausePurpose
 
 from tests.simulator.nodes.edits import Edit
+from tests.simulator.nodes.machine.disk import Directory
 from tests.simulator.nodes.stage import Stage
 from tests.simulator.nodes.timeline import Violation
 from tests.simulator.nodes.world import Node, World
@@ -242,7 +243,7 @@ def test_only_member_starts_without_its_files(stage: Stage) -> None:
     stage.sleep(0.1)
     stage.kill(a)
     files = stage.copy_data(a)
-    stage.replace_data(a)
+    stage.replace_data(a, Directory())
     stage.start(a, c)
     stage.sleep(1.5)
     stage.kill(a)

@@ -18,6 +18,7 @@ from pyredis_cluster.gossip.model.messages import Keyring, Kind, RumorKind, deco
 from pyredis_cluster.node.cluster.migration.job import JobState
 
 from .datagrams import between, drop_kinds, reject_kinds
+from .faults.state_files import put_file
 from .machine import network
 from .machine.disk import Directory
 from .machine.network import Address, DatagramFilter, DatagramSocket, StreamSocket
@@ -131,9 +132,13 @@ class Stage:
         return deepcopy(directory)
 
     def replace_data(self, node: Node, files: Directory | None = None) -> None:
-        """Give a stopped node the files of `copy_data`, or none. It keeps its nodes.conf."""
-        directory, name = node.machine.disk.split(f"{DATA_DIRECTORY}/appendonlydir")
-        directory.change({name: files})
+        """Give a stopped node the files of `copy_data`, or an empty AOF, so that it cannot notice the loss."""
+        disk, path = node.machine.disk, f"{DATA_DIRECTORY}/appendonlydir"
+        directory, name = disk.split(path)
+        directory.change({name: files or Directory()})
+        if files is None:
+            put_file(disk, f"{path}/appendonly.aof.manifest", b"file appendonly.aof.1.incr.aof seq 1 type i\n")
+            put_file(disk, f"{path}/appendonly.aof.1.incr.aof", b"")
         self._truth.on_files_changed(node)
 
     # The network
