@@ -109,7 +109,10 @@ class ClusterCore:
         self.health = health = Health(
             config, clock, view, outbox, records, detector, self.start_convergence_check, confirmed=not has_restarted
         )
-        self.copies = copies = Copies(config, rng, replication, clock, view, outbox, registry, self._may_be_leading)
+        self.copies = copies = Copies(
+            config, rng, replication, clock, view, outbox, registry, self._may_be_leading,
+            has_aof=saved is not None and saved.has_aof,
+        )  # fmt: skip
 
         self.handoff = handoff = SlotHandoff(replication, clock, view, outbox, registry, self.start_convergence_check)
         self.voter = voter = Voter(
@@ -486,6 +489,7 @@ class ClusterCore:
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
             removals=[*self.removals.entries.values()],
             catalog_vote=self.catalog.vote,
+            has_aof=self.copies.has_aof,
         )
         return nodes_conf.snapshot(self.view, optional_vars)
 

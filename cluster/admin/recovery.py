@@ -122,8 +122,8 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
         return _suggest_start(topology, absent, "which may have later writes")
     if "damaged" in primary.info.get("cluster_data_flags", ""):
         repair = (
-            f"{primary.address} has rejected its data files, and its log says why. Stop it, and check its directory "
-            "and volume. If the files are damaged, see what `inspect --repair` would keep."
+            f"{primary.address} has rejected its data files. Its log has the reason and a remedy. Stop it, and check "
+            "its directory and volume. If the files are damaged, see what `inspect --repair` would keep."
         )
         return repair if best is primary else f"{repair} If {best.address} has more, {promotion}."
     if best is not primary:

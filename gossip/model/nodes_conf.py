@@ -142,6 +142,7 @@ def render_optional_vars(
     unsharded_databases: tuple[int, int] | None,
     removals: list[Removal],
     catalog_vote: CatalogVote,
+    has_aof: bool,
 ) -> str:
     """Render the end of the `vars` line. The arguments are fields of `SavedState`."""
     promised_epoch, member_changes, stamp = catalog_vote
@@ -161,7 +162,7 @@ def render_optional_vars(
         text += f" wholeDatabases {unsharded_databases[0]}:{unsharded_databases[1]:x}"
     if removals:
         text += " removals " + ",".join(":".join(map(str, entry)) for entry in removals)
-    return text
+    return text + " hasAof 1" * has_aof
 
 
 def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
@@ -240,6 +241,7 @@ class SavedState:
     """The epoch and the bitmap, or None if the file has none."""
     removals: list[Removal] = field(default_factory=list)
     catalog_vote: CatalogVote = field(default_factory=CatalogVote)
+    has_aof: bool = False
 
 
 def load(text: str) -> SavedState:
@@ -312,6 +314,8 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
             state.removals = [_read_removal(entry) for entry in value.split(",")]
         elif name.lower() == "catalogvote":
             state.catalog_vote = _read_catalog_vote(value)
+        elif name.lower() == "hasaof":
+            state.has_aof = bool(int(value))
         elif name.lower() in _FLAGS_IN_VARS:
             for node_id in map(_node_id, value.split(",")):
                 state.flags[node_id] = state.flags.get(node_id, 0) | _FLAGS_IN_VARS[name.lower()]

@@ -40,13 +40,14 @@ class Copies:
     """What this node knows about the copies of its shard.
 
     Attributes:
+        has_aof: Whether this node has completed an AOF, and has not turned it off since. nodes.conf keeps this.
         is_shutting_down: Whether this node is about to exit, and so must not become a primary.
         synced_at_ms: When this process's link to its current primary last came up.
     """
 
     def __init__(
         self, config: ClusterConfig, rng: Rng, replication: LocalReplication, clock: Clock, view: ClusterView,
-        outbox: Outbox, registry: Registry, may_be_leading: Callable[[], bool],
+        outbox: Outbox, registry: Registry, may_be_leading: Callable[[], bool], *, has_aof: bool,
     ) -> None:  # fmt: skip
         self._config = config
         self._rng = rng
@@ -57,6 +58,7 @@ class Copies:
         self._registry = registry
         self._myself = view.myself
         self._may_be_leading = may_be_leading
+        self.has_aof = has_aof
         self.is_shutting_down = False
         self.synced_at_ms = NEVER
         self._keeper: tuple[ClusterNode, int] | None = None
@@ -119,6 +121,10 @@ class Copies:
         the release holds only while the same process keeps answering.
         """
         return self._keeper is not None and self._keeper[0].boot == self._keeper[1] and _is_answering(self._keeper[0])
+
+    def on_aof_changed(self, *, has_aof: bool) -> None:
+        self.has_aof = has_aof
+        self._outbox.persist_lazily()
 
     def on_synced(self) -> None:
         """Record that the replication link has come up."""

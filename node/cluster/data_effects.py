@@ -170,6 +170,14 @@ class DataEffects:
             with self.driver.changing() as core:
                 core.on_replica_lost(self.driver.now_ms())
 
+    def record_aof(self) -> None:
+        """Let nodes.conf say whether this node's next start should find an AOF."""
+        had_aof = self._core.copies.has_aof
+        has_aof = self.replication.append_only.is_on or (had_aof and self._config.appendonly)
+        if has_aof != had_aof and self.data.has_loaded and self.driver.can_take_input:
+            with self.driver.changing() as core:
+                core.copies.on_aof_changed(has_aof=has_aof)
+
     def on_data_loaded(self) -> None:
         self.data.has_loaded = True
         core = self._core
@@ -185,6 +193,7 @@ class DataEffects:
             self.migrations.on_slots_lost(unowned)
             self._slots_to_claim = [slot for slot in unowned if core.slot_map.owners[slot] is None]
         self.driver.apply_effects()
+        self.record_aof()
 
     def _claim_loaded_slots(self) -> None:
         if self._slots_to_claim and self._core.health.confirmed:

@@ -56,7 +56,7 @@ def require_own_data(context: NodeContext, core: ClusterCore | None) -> None:
         raise WrongDataError(f"{problem}. {_FOREIGN_DATA_REMEDY}")
 
 
-def require_latest_data(context: NodeContext, core: ClusterCore, *, offset: int, lacks_aof: bool) -> None:
+def require_latest_data(context: NodeContext, core: ClusterCore, *, offset: int, has_found_aof: bool) -> None:
     """Raise WrongDataError if this node's shard is in sync mode, and the node can tell that its files lack writes.
 
     `offset` is the replication offset of the loaded data.
@@ -65,12 +65,18 @@ def require_latest_data(context: NodeContext, core: ClusterCore, *, offset: int,
     # 3. The operator corrects `dir`, and that copy overwrites the good ones.
     config, myself = context.config, core.myself
     is_guaranteed = core.durability.set_of(myself) is not None and (core.my_primary() or myself).serves_slots
-    if config.cluster_allow_data_loss or not (config.appendonly and is_guaranteed):
+    if config.cluster_allow_data_loss or not (core.copies.has_aof and is_guaranteed):
         return
-    if lacks_aof:
-        raise WrongDataError(f"This node's shard is in sync mode, but its AOF is missing. {_LOST_DATA_REMEDY}")
-    if Position(*context.journal.epoch.position(offset)[1:]) < myself.record.final_position:
-        raise WrongDataError(f"The data files are from before this node's last shutdown. {_LOST_DATA_REMEDY}")
+    shard_id, config_epoch, epoch, offset = context.journal.epoch.position(offset)
+    if not has_found_aof:
+        problem = "its AOF is missing"
+    elif shard_id != myself.record.shard_id and any(map(len, context.keyspace.databases)):
+        problem = "its data files are another server's"
+    elif Position(config_epoch, epoch, offset) < myself.record.final_position:
+        problem = "its data files are from before its last shutdown"
+    else:
+        return
+    raise WrongDataError(f"This node is in sync mode, but {problem}. {_LOST_DATA_REMEDY}")
 
 
 def _find_foreign_slot(core: ClusterCore, keyspace: Keyspace) -> int | None:

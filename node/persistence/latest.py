@@ -100,10 +100,6 @@ class DataFiles:
         # An AOF that was off at the snapshot resumes with a rewrite, which gives it a new base.
         return not has_own_base or int(self._mark[1]) == self._files.manifest.base_number
 
-    def was_aof_on(self) -> bool:
-        """Return whether the RDB file was saved while an AOF was receiving the writes."""
-        return self._mark is not None and self._mark[4] == b"on"
-
     def count_saved_bytes(self) -> int:
         """Return how many bytes of the AOF's present files have their writes in the RDB file too."""
         mark, current = self._mark, _position(self._files)

@@ -296,7 +296,7 @@ class DataNode(Server):
         self.tasks.append(self.gateway.run)
         # Clients that wait for other nodes repeat their requests when their conditions are checked.
         self.cron.append(self.blocking.check_conditions)
-        self.cron += [self.gateway.cron, peers.cron, links.cron]
+        self.cron += [self.gateway.cron, peers.cron, links.cron, self._data_effects.record_aof]
         self._idle_from_ms = self.clock.monotonic_ms + IDLE_AFTER_MS
         self.cron.append(self._pace_cron)
         self.at_exit += [links.close, self.bus.close, driver.close]
@@ -546,7 +546,9 @@ class DataNode(Server):
         core = self._cluster.core if self._cluster else None
         require_own_data(self.context, core)
         if core is not None:
-            require_latest_data(self.context, core, offset=offset, lacks_aof=self.loader.lacks_aof)
+            require_latest_data(
+                self.context, core, offset=offset, has_found_aof=bool(self.append_only.files.manifest.files)
+            )
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()

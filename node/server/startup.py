@@ -56,8 +56,6 @@ class Loader:
         self.loading: FileLoad | AofLoad | None = None
         self._files_error: LoadError | None = None
         self._saved_aof_bytes = 0
-        self.lacks_aof = False
-        """Whether there is no AOF, and no RDB file shows that the AOF was off."""
         self.keys_loaded = 0
         self.keys_expired = 0
 
@@ -90,7 +88,6 @@ class Loader:
         both = DataFiles(files, self.persistence.rdb_path)
         files.id = both.read_id() or files.id
         if not files.manifest.files:
-            self.lacks_aof = not self.persistence.has_file or both.was_aof_on()
             return Latest.RDB if self.persistence.has_file else Latest.EITHER
         files.has_own_data = self._config.appendonly
         if self._config.appendonly and self._config.rdbchecksum and both.may_hide_later_data():

@@ -235,7 +235,7 @@ def test_cluster_restarts_with_the_only_copy_last(stage: Stage) -> None:
     stage.sleep(1.5)
 
 
-@history({"missing AOFs": Edit("cluster.loaded_slots:require_latest_data", "if lacks_aof:", "if False:")})
+@history({"missing AOFs": Edit("cluster.loaded_slots:require_latest_data", "if not has_found_aof:", "if False:")})
 def test_only_member_starts_without_its_files(stage: Stage) -> None:
     a, _, c, *_ = add_witness(stage)
     stage.kill(c)

@@ -415,10 +415,15 @@ def test_stale_replica_does_not_replace_the_only_member_that_starts_without_its_
 
 @pytest.mark.parametrize("is_undone", [False, True])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("found", ["nothing", "dump.rdb", "appendonlydir/*"])
 @in_virtual_time
 def test_shard_in_sync_mode_does_not_serve_if_all_members_start_without_their_files(
-    processes: SimulatedProcesses, number: int, is_undone: bool
+    processes: SimulatedProcesses, found: str, number: int, is_undone: bool
 ) -> None:
+    stranger = processes.node(appendonly="yes" if "/" in found else "no")
+    stranger.call("SET", "another key", 1)
+    stranger.call("SAVE")
+    stranger.kill(signal.SIGTERM)
     primary, replica, voter = nodes = start_nodes(processes, 3, "sync")
     meet(*nodes)
     replicate(replica, primary)
@@ -426,12 +431,12 @@ def test_shard_in_sync_mode_does_not_serve_if_all_members_start_without_their_fi
     files = {}
     for node in (primary, replica):
         node.kill(number)
-        files[node] = swap_data_files(node, {})
+        files[node] = swap_data_files(node, stranger.read_files(found))
     for node in (primary, replica):
         node.start()
     time.sleep(10)
     assert not is_serving(primary) and not is_serving(replica)
-    assert "AOF is missing" in primary.log() and "volume" in run_tool(voter, "check")
+    assert "in sync mode, but" in primary.log() and "volume" in run_tool(voter, "check")
     for node in (primary, replica):  # One at a time, as in a rollout.
         node.kill(signal.SIGTERM)
         if is_undone:
@@ -471,6 +476,19 @@ def test_clean_shutdown_in_sync_mode_is_not_taken_for_a_loss(
     replica.start()
     wait_until(lambda: is_serving(primary) or is_serving(replica), "the shard is up")
     assert "serves nothing" not in primary.log()
+
+
+@in_virtual_time
+def test_node_in_sync_mode_does_not_miss_an_aof_that_it_has_turned_off(processes: SimulatedProcesses) -> None:
+    [node] = start_nodes(processes, 1, "sync")
+    node.call("CONFIG", "SET", "appendonly", "no")
+    time.sleep(2)
+    node.call("SAVE")
+    node.kill()
+    node.remove("appendonlydir")
+    node.start()
+    wait_until(lambda: is_serving(node), "it serves")
+    assert node.call("GET", KEY) == b"1"
 
 
 def swap_data_files(node: SimulatedServer, files: dict[str, bytes]) -> dict[str, bytes]:
