@@ -91,7 +91,8 @@ class Injection:
         last_ready_s, node.may_exit = node.ready_s, True
         node.start()
         yield
-        if node not in self.world.retired and (node.ready_s == last_ready_s or node.data.state.is_damaged):
+        is_rejected = node.ready_s == last_ready_s or not node.is_ready or node.data.state.is_damaged
+        if is_rejected and node not in self.world.retired:
             self.hit(node, detail="is undone")
             node.machine.cut_power()
             undo()

@@ -114,9 +114,13 @@ class Versions:
         Args:
             previous: Where the copy was before its last change. That saves a search for each piece of an import.
         """
+        if equal := self._by_content.get(content):
+            # The expiry of a key that has just been created leads back to an earlier content.
+            later = (version for version in previous if version.depth > equal[-1].depth)
+            expiring = [version for version in later if _may_expire_to(version.content, content, self.now_ms)]
+            return [*equal, *expiring] if expiring else equal
         return (
-            self._by_content.get(content)
-            or [version for version in previous if version.is_moving_to(content)]
+            [version for version in previous if version.is_moving_to(content)]
             or self.find_before_expiry(content)
             or [*self._find_before_moves(content)]
         )
