@@ -140,6 +140,7 @@ class Copy:
         ceded_slots: Those that the target of a handoff has taken from it.
         proposal: The last in-sync set that it has sent to the voters.
         link: Its link to a primary when its role was last observed.
+        sync_hosts: The IP addresses from which it has received a PSYNC.
         upstream: The process that its link last got in sync with. Another one may have that address by now.
         chosen_link: The link that an operator has asked for with REPLICAOF, until that link is in sync.
     """
@@ -166,6 +167,7 @@ class Copy:
         self.proposal: SyncSet | None = None
         self.link: PrimaryLink | None = None
         self.is_link_up = False
+        self.sync_hosts: set[str] = set()
         self.upstream: Copy | None = None
         self.chosen_link: PrimaryLink | None = None
         self.reports: dict[str, Report | None] = {}
@@ -199,7 +201,7 @@ class Copy:
 
     def list_known(self) -> Candidates:
         """Return the versions that it has, or else what the node will at least load."""
-        if self.process.is_alive:
+        if self.process.is_alive or self.data.state.is_damaged:  # It will reject the same files again.
             return self.candidates
         has_lost_power = self.node.machine.power_cut_s >= self.started_s
         return [self.promise.after_power_cut if has_lost_power else self.promise.after_crash]

@@ -108,7 +108,7 @@ class Rules:
         """Return whether the writes that a new leader lacks need not be set aside."""
         return False
 
-    def check_full_sync(self, copy: Copy, before: Candidates) -> None:
+    def check_full_sync(self, copy: Copy, before: Candidates, source: Copy) -> None:
         """Check that a replica was allowed to give up what it had before."""
 
     def find_shard_id(self, data: DataNode) -> str:
@@ -331,8 +331,7 @@ class SentinelRules(Rules):
         """Record that an operator has chosen the data of the restarted primary."""
         self._restarts.clear()
 
-    def check_full_sync(self, copy: Copy, before: Candidates) -> None:
-        source = copy.find_primary(self._copies) or copy
+    def check_full_sync(self, copy: Copy, before: Candidates, source: Copy) -> None:
         for _ in self._copies:
             if source.data.replication.link:
                 source = source.upstream or source

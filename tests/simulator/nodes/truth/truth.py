@@ -159,7 +159,7 @@ class Truth:
     def on_writes_replayed(self, copy: Copy) -> None:
         """Move a former primary on from its own last version, even if the writes have left its content the same."""
         if copy.is_loaded and not copy.is_primary and not copy.depth:
-            self._identify(copy)
+            self._identify(copy, copy.candidates)
 
     def on_full_sync(self, copy: Copy, before: Candidates) -> None:
         """Check the snapshot that a replica has just loaded. `before` is empty if the replica had no keys."""
@@ -167,11 +167,17 @@ class Truth:
         self._identify(copy)  # Another history can have the same content.
         if not before:
             return
-        self.rules.check_full_sync(copy, before)
+        self.rules.check_full_sync(copy, before, self._find_sync_source(copy))
         self._disks.check_set_aside(copy, before, [*self._shards.values()])
         required = min(map(copy.shard.history.acknowledged.meet, before), key=lambda version: version.depth)
         if self._world.settings.is_sync and not copy.may_include(required):
             self._fail("lost-write", f'{copy} has replaced {required} with {copy.lowest}\n"{SYNCHRONOUS}"')
+
+    def _find_sync_source(self, replica: Copy) -> Copy:
+        """Return the process that has sent a replica's snapshot. Its node may have restarted since."""
+        latest = replica.find_primary(self._latest) or replica
+        processes = [each for each in self._by_process.values() if each.node is latest.node]
+        return next((each for each in reversed(processes) if replica.node.address.host in each.sync_hosts), latest)
 
     def _extend(self, copy: Copy, command: Command | None) -> None:
         """Record a primary's change. It joins the shard's history only if that primary is the leader."""
@@ -196,6 +202,8 @@ class Truth:
         write = max(writers, key=lambda command: command.is_write, default=None)
         if call.command.name == "replicaof" and call.has_answer and not call.client.name.startswith(b"sentinel-"):
             self._on_operators_replicaof(copy)
+        if call.command.name == "psync":
+            copy.sync_hosts.add(call.client.peer.decode().rpartition(":")[0])
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
