@@ -201,7 +201,7 @@ class Copy:
 
     def list_known(self) -> Candidates:
         """Return the versions that it has, or else what the node will at least load."""
-        if self.process.is_alive or self.data.state.is_damaged:  # It will reject the same files again.
+        if self.process.is_alive:
             return self.candidates
         has_lost_power = self.node.machine.power_cut_s >= self.started_s
         return [self.promise.after_power_cut if has_lost_power else self.promise.after_crash]

@@ -58,8 +58,12 @@ class Claim(NamedTuple):
 
     @classmethod
     def for_all_of(cls, copy: Copy, reason: str) -> Self:
-        """Claim what a copy has now, in memory or, if its process has ended, on disk."""
-        return cls(copy, copy.list_known(), reason, is_on_disk=not copy.process.is_alive)
+        """Claim what a copy has now, in memory or, if its process has ended, on disk.
+
+        Files that the process has rejected do not count, although an operator may repair them later.
+        """
+        is_on_disk = not (copy.process.is_alive or copy.data.state.is_damaged)
+        return cls(copy, copy.list_known(), reason, is_on_disk=is_on_disk)
 
     @property
     def is_handover(self) -> bool:
