@@ -24,7 +24,8 @@ def _wait(
     client.blocking.block_until(
         client, args, timeout_ms, lambda: reply() if is_done() else None, on_timeout=lambda _: reply()
     )
-    replication.primary.request_acks()
+    if not client.blocking.pauses.is_offset_final:  # The replicas also acknowledge by themselves every second.
+        replication.primary.request_acks()
     return NO_REPLY
 
 

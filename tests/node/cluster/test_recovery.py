@@ -491,6 +491,20 @@ def test_node_in_sync_mode_does_not_miss_an_aof_that_it_has_turned_off(processes
     assert node.call("GET", KEY) == b"1"
 
 
+@in_virtual_time
+def test_wait_does_not_move_the_offset_during_a_failover(processes: SimulatedProcesses) -> None:
+    primary, replica, _ = nodes = start_nodes(processes, 3, "async")
+    meet(*nodes)
+    replicate(replica, primary)
+    replica.call("CLIENT", "PAUSE", 2000, "WRITE")  # It cannot catch up.
+    primary.call("INCR", KEY)
+    replica.call("CLUSTER", "FAILOVER")
+    wait_until(lambda: primary.info("clients")["paused_actions"] == "write", "the primary pauses")
+    offset = primary.info("replication")["master_repl_offset"]
+    primary.call("WAIT", 2, 10)
+    assert primary.info("replication")["master_repl_offset"] == offset
+
+
 def swap_data_files(node: SimulatedServer, files: dict[str, bytes]) -> dict[str, bytes]:
     """Give a stopped node other data files, and return the former ones."""
     former = node.read_files("appendonlydir/*") | node.read_files("dump.rdb")
