@@ -13,6 +13,7 @@ from ...host.system import HOST
 from ...native.binding import native
 from ...storage.codecs.crc64 import crc64
 from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
+from ...storage.codecs.rdb import OPCODE_EOF
 from ...storage.keyspace import metadata
 from ...storage.keyspace.keyspace import Keyspace
 from ...storage.types.base import Limits
@@ -129,8 +130,9 @@ def verify_checksum(path: PurePath) -> bool | None:
     crc, end = 0, b""
     with HOST.open_reader(path) as file:
         while data := file.read(READ_BYTES):
-            crc, end = crc64(data, crc), (end + data[-8:])[-8:]
-    return crc == 0 if any(end) else None  # Data that is followed by its CRC has the CRC 0.
+            crc, end = crc64(data, crc), (end + data[-9:])[-9:]
+    # Data that is followed by its CRC has the CRC 0. That stays true if final zeros are cut off.
+    return crc == 0 and end[0] == OPCODE_EOF if any(end[-8:]) else None
 
 
 def log_metadata(reader: SnapshotReader, now_ms: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from pathlib import Path
 from random import Random
@@ -129,6 +130,17 @@ def test_files_of_a_running_cluster_and_its_backup(tmp_path: Path, monkeypatch: 
         assert "Stop its node first" in fail("inspect", directory, "--repair", "--yes")
     finally:
         succeed("destroy", "--yes")
+
+
+def test_snapshot_is_damaged_if_a_final_zero_is_cut_off(start: Start) -> None:
+    node = start()
+    for number in itertools.count():
+        write(node, "SET", "a", number)
+        node.ask("SAVE")
+        if (data := Path("dump.rdb").read_bytes())[-1] == 0 and data[-10] != 0xFF:
+            break
+    Path("dump.rdb").write_bytes(data[:-1])
+    assert "is damaged" in fail("inspect", "dump.rdb")
 
 
 @pytest.mark.parametrize("name", ["snapshot", "dump.db", "temp-data.rdb", "appendonly.aof-dump", ".dump"])
