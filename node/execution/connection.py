@@ -432,6 +432,7 @@ class Connection:
         """Send as much output as the socket accepts, and wait for it to become writable if some remains."""
         if self.closed:
             return
+        assert not self.held_bytes, "this output has not passed the commit barrier"
         try:  # This is `_send`, inlined because it runs for every batch of replies.
             sent = self.sock.send(self.client.out)
         except (BlockingIOError, InterruptedError):

@@ -236,6 +236,11 @@ class Tracking:
 
     def invalidate_slots(self, slots: Sequence[int]) -> None:
         """Invalidate the tracked keys of slots that have moved to another node. O(slots + their tracked keys)."""
+        if not self._reactor.is_working:
+            # 1. The reactor flushes each message at once, and so holds it for a commit. 2. This method sends it anyway.
+            # 3. The commit releases that many bytes of a later reply, whose write no replica has.
+            self._reactor.batch(lambda: self.invalidate_slots(slots))
+            return
         held: dict[TrackingState, list[bytes]] = {}
         for slot in slots if self._keys else ():
             keys, self._slots[slot] = self._slots[slot], _NO_KEYS
