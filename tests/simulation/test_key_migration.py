@@ -69,6 +69,21 @@ def crash(world: World, node: Node) -> None:
     settle(world)
 
 
+@pytest.mark.exhaustive
+@pytest.mark.xfail(strict=True, reason="as in Redis, the source cannot tell that the target has a copy")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+def test_deleted_key_stays_deleted_after_the_source_has_lost_its_move(world: World) -> None:
+    source, target = world.nodes
+    source.call("SET", "b", "old")
+    start_moving_back(source, target)
+    source.call("SAVE")
+    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)
+    crash(world, source)
+    source.call("DEL", "b")
+    close_slot(source, target)
+    assert target.call("GET", "b") is None
+
+
 def start_moving_back(owner: Node, target: Node) -> None:
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", owner.core.myself.id)
     owner.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
