@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.errors import NodeRefused, NodeUnreachable
 
 from tests.node.sentinel.group import kill
 from tests.simulator.nodes import checks
@@ -126,4 +126,21 @@ def test_dropped_writes_may_return_with_a_later_file(world: World) -> None:
         node.start()
         settle(world)
         assert int(node.call("GET", "key")) == value
+    truth.check()
+
+
+@simulated(topology="standalone", persistence="always")
+def test_replica_that_cannot_rebuild_its_aof_may_shut_down(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    replica.machine.can_fork = False
+    primary.call("DEBUG", "CHANGE-REPL-ID")
+    primary.call("CLIENT", "KILL", "TYPE", "replica")
+    primary.call("SET", "later", 1)
+    wait_for(world, lambda: replica.data.append_only.is_waiting and replica.data.replication.link_up)
+    with pytest.raises(NodeUnreachable):
+        replica.call("SHUTDOWN")
+    wait_for(world, lambda: not replica.process.is_alive)
+    replica.machine.can_fork = True
+    replica.start()
+    settle(world)
     truth.check()
