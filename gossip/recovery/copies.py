@@ -218,8 +218,11 @@ class Copies:
         knows that it has lost data, the other nodes have no deadline either.
         """
         # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
-        final = self._myself.record.final_position
+        final, is_damaged = self._myself.record.final_position, self._replication.is_damaged()
         has_lost_data = self.position() < final or self._has_lost_its_files()
+        if is_damaged and final > NO_DATA:
+            # The right files have reached the final position. A copy below it may be from the same wrong volume.
+            reports[self._myself] = replace(reports[self._myself], position=final)
         for node, copy in reports.items():
             is_in_time = self._is_in_time(node, asked_at_ms)
             is_expected = is_in_time and not node.is_down
@@ -229,9 +232,8 @@ class Copies:
                 yield replace(copy, position=position, is_required=True, is_expected=is_expected)
             else:
                 is_required = node is self._myself or is_in_time or has_lost_data
-                can_lead = copy.can_lead and (
-                    not self._replication.is_damaged() or NO_DATA < final <= (copy.position or NO_DATA)
-                )
+                # The final position covers all writes only if this primary has not led since.
+                can_lead = copy.can_lead and (not is_damaged or final.epoch >= known.epoch)
                 yield replace(
                     copy, can_lead=can_lead, is_intact=False, is_required=is_required, is_expected=is_expected
                 )

@@ -391,6 +391,11 @@ def test_stale_replica_does_not_replace_the_only_member_that_starts_without_its_
     replicate(replica, primary)
     primary.call("SAVE")
     old = primary.read_files(left)
+    replica.kill()
+    primary.kill(signal.SIGTERM)  # This final position says nothing about the later writes.
+    primary.start()
+    replica.start()
+    wait_until(lambda: is_serving(primary) and in_sync(replica), "the replica is in sync")
     increment(primary, replicas=1)
     replica.kill(signal.SIGTERM)
     increment(primary)
@@ -447,6 +452,39 @@ def test_shard_in_sync_mode_does_not_serve_if_all_members_start_without_their_fi
         time.sleep(3)
     wait_until(lambda: is_serving(primary) or is_serving(replica), "the shard is up")
     assert (primary if is_primary(primary) else replica).call("GET", KEY) == (b"1" if is_undone else None)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("is_replica_stale", [False, True])
+@in_virtual_time
+def test_member_of_the_in_sync_set_leads_only_if_it_has_reached_the_final_position(
+    processes: SimulatedProcesses, is_replica_stale: bool, number: int
+) -> None:
+    primary, replica, voter = nodes = start_nodes(processes, 3, "sync")
+    meet(*nodes)
+    replicate(replica, primary)
+    wait_until(lambda: int(primary.info("cluster")["cluster_sync_replicas"]), "the replica has joined the set")
+    old = {node: node.read_files("appendonlydir/*") for node in (primary, replica)[: 1 + is_replica_stale]}
+    increment(primary, replicas=1)
+    voter.kill()  # Without a majority, the replica stays in the set.
+    replica.kill()
+    primary.kill(signal.SIGTERM)
+    files = {node: swap_data_files(node, old[node]) for node in old}
+    for node in nodes:
+        node.start()
+    if is_replica_stale:
+        for _ in range(2):
+            time.sleep(10)
+            assert not is_serving(primary) and not is_serving(replica)
+            assert "volume" in run_tool(voter, "check")
+            primary.kill(number)
+            primary.start()
+        primary.kill(number)
+        swap_data_files(primary, files[primary])
+        primary.start()
+    leader = primary if is_replica_stale else replica
+    wait_until(lambda: is_serving(leader), "the shard is up")
+    assert leader.call("GET", KEY) == b"2"
 
 
 @pytest.mark.parametrize(
