@@ -38,8 +38,8 @@ SAVE_RATE = 0.5
 FLUSH_RATE = 0.3
 """The share of runs that start with FLUSHALL, which a node then meets again whenever it replays its AOF."""
 FAULT_TIMEOUT_S = 300
-FAULT_RECOVERIES_MAX = 5
-"""On slow machines, a fault may instead take this many times as long as a recovery."""
+FAULT_RECOVERIES_MAX = 10
+"""On slow machines, a fault may instead take this many times as long as a recovery. One `apply` has many steps."""
 LOG_WAIT_S = 0.2
 MOMENT_S = 0.03
 """The time for the effects of a momentary fault to show, after which the episode may wait for recovery."""
