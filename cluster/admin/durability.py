@@ -17,6 +17,7 @@ from .waiting import READY_TIMEOUT_S, wait_for
 Durability = Literal["async", "sync"]
 DURABILITIES: tuple[Durability, ...] = ("async", "sync")
 MIN_REPLICAS = "min-sync-replicas"
+REPLICA_MINIMUMS = (MIN_REPLICAS, "min-replicas-to-write")
 ALLOW_DATA_LOSS = "cluster-allow-data-loss"
 AOF_SETTINGS = {"appendonly": "yes", "appendfsync": "always"}
 """The default of a sync cluster. With `everysec`, a killed node loses the writes that waited for a running fsync."""

@@ -20,7 +20,7 @@ from pyredis_cluster.node.protocol.errors import CommandError
 
 from ..admin.acl import find_password
 from ..admin.catalog import APPLY_ENTRIES, NAME, SPEC
-from ..admin.durability import DURABILITIES, MIN_REPLICAS, Durability, sync_settings
+from ..admin.durability import DURABILITIES, REPLICA_MINIMUMS, Durability, sync_settings
 from ..admin.plan import Address
 from ..admin.settings import canonical_name
 from ..errors import PlanError
@@ -28,7 +28,6 @@ from ..errors import PlanError
 _T = TypeVar("_T")
 _TYPE_NAMES = {int: "an integer", str: "a string", list: "an array", dict: "a table"}
 _STORED_FIELDS = ("shards", "replicas", "durability", "entry_names", "replica_minimums")
-REPLICA_MINIMUMS = (MIN_REPLICAS, "min-replicas-to-write")
 
 
 @dataclass(frozen=True)

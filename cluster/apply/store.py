@@ -20,13 +20,13 @@ from ..admin.catalog import (
     preview_entries,
     set_entries,
 )
-from ..admin.durability import SYNC_SETTINGS
+from ..admin.durability import REPLICA_MINIMUMS, SYNC_SETTINGS
 from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
 from .observe import Observation
-from .spec import REPLICA_MINIMUMS, ClusterSpec
+from .spec import ClusterSpec
 from .state import ClusterState
 from .steps import Changes, Step
 
@@ -150,7 +150,10 @@ def _describe_users(old_text: str, new_text: str) -> Iterator[str]:
     old, new = (dict(re.findall(r"(?m)^user (\S+) (.*)", text)) for text in (old_text, new_text))
     for name in sorted({name for name, _ in old.items() ^ new.items()}):
         before, after = (re.sub(r" #\w{64}", "", each[name]) if name in each else None for each in (old, new))
-        yield f"user {name}: new password" if before == after else _describe_change(f"user {name}", before, after)
+        if before != after:
+            yield _describe_change(f"user {name}", before, after)
+        else:
+            yield f"user {name}: {'no' if new[name] == after else 'new'} password"
 
 
 def _describe_change(name: str, *values: object) -> str:

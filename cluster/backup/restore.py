@@ -29,7 +29,7 @@ from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
 from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
-from ..admin.durability import describe_replica_shortage
+from ..admin.durability import MIN_REPLICAS, REPLICA_MINIMUMS, describe_replica_shortage
 from ..admin.evictions import hold_eviction, list_setting_losses, require_no_evictions
 from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
@@ -164,6 +164,7 @@ def load_snapshots(
         check_memory(layout, needed)
         require_allowed([*_list_overwrite_losses(snapshots, layout), *_list_displaced_keys(layout, needed)], allowed)
         if settings:
+            _check_replica_minimums(layout, settings)
             require_allowed(list_setting_losses(layout.topology, settings), allowed)
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
@@ -204,6 +205,16 @@ def check_replicas(layout: Layout) -> None:
     for primary in layout.primaries:
         if problem := describe_replica_shortage(primary):
             raise OperatorError(f"{problem} Nothing was written.")
+
+
+def _check_replica_minimums(layout: Layout, settings: Mapping[str, str]) -> None:
+    for primary, name in itertools.product(layout.primaries, REPLICA_MINIMUMS):
+        is_unmet = int(settings.get(name, 0)) > int(primary.info["connected_slaves"])
+        if is_unmet and (primary.is_sync or name != MIN_REPLICAS):
+            raise OperatorError(
+                f"the backup has {name} {settings[name]}, so {primary.address} would reject all writes. "
+                "Nothing was written. Add replicas, or omit --settings."
+            )
 
 
 def check_memory(layout: Layout, needed: Counter[str]) -> None:

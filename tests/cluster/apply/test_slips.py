@@ -70,8 +70,9 @@ def test_watcher_leaves_users_and_settings_alone(world: World) -> None:
 
 @in_cluster
 def test_plan_shows_old_and_new_values_but_no_secret(world: World) -> None:
-    start_runner(world, file_of(world.nodes, users="user a on >one\nuser b on", maxmemory="1gb", hz="20")).converge()
-    spec = replace(file_of(world.nodes, users="user a on >two", maxmemory="2gb"), replicas=2)
+    users = "user a on >one\nuser b on\nuser c on >one"
+    start_runner(world, file_of(world.nodes, users=users, maxmemory="1gb", hz="20")).converge()
+    spec = replace(file_of(world.nodes, users="user a on >two\nuser c on", maxmemory="2gb"), replicas=2)
     assert sorted(start_runner(world, spec).preview(0).steps[0].describe()) == [
         "hz: 20 -> (unset)",
         "maxmemory: 1073741824 -> 2147483648 bytes",
@@ -79,6 +80,7 @@ def test_plan_shows_old_and_new_values_but_no_secret(world: World) -> None:
         "store the desired state",
         "user a: new password",
         "user b: on sanitize-payload resetchannels -@all -> (unset)",
+        "user c: no password",
     ]
 
 

@@ -196,6 +196,18 @@ def test_restore_applies_no_limit_that_its_keys_exceed() -> None:
     succeed("restore", "saved", "--replace", "--settings", "--allow-eviction")
 
 
+@pytest.mark.parametrize("name", ["min-sync-replicas", "min-replicas-to-write"])
+def test_restore_applies_no_setting_that_stops_all_writes(name: str) -> None:
+    create("--nodes", 1, "--durability", "sync")
+    succeed("config", "set", name, 1)
+    succeed("backup", "saved")
+    succeed("config", "set", name, 0)
+    assert "would reject all writes" in one_line(fail("restore", "saved", "--settings"))
+    succeed("add-node", "--replica", "--port", free_port())
+    succeed("restore", "saved", "--settings")
+    assert succeed("config", "get", name) == f"{name} 1\n"
+
+
 @pytest.mark.parametrize("options", [("--set", "save="), ("--durability", "sync")])
 def test_turning_persistence_off_needs_a_flag(options: tuple[str, ...]) -> None:
     create("--nodes", 1, *options)
