@@ -329,7 +329,8 @@ class Blocking:
             wait_seconds = max(0.0, (deadline_ms - self._clock.update()) / 1000) if deadline_ms else float("inf")
             with trio.move_on_after(wait_seconds):
                 await self._timer_moved.wait()
-            self.expire(self._clock.update())
+            self._reactor.update_clock()  # A retried command must pass the fence, like any other.
+            self._reactor.batch(lambda: self.expire(self._clock.monotonic_ms))
 
     def expire(self, now_ms: int) -> None:
         """Time out the blocked clients and end the pauses whose deadlines have passed."""

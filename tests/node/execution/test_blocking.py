@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -72,6 +73,28 @@ def test_only_an_earlier_deadline_moves_the_timer(node: Node) -> None:
         node.server.blocking._timer_moved = moved = trio.Event()
         block(node, b"BLPOP", b"q", timeout)
         assert moved.is_set() == is_moved
+
+
+async def test_command_that_the_timer_retries_passes_the_fence_and_sends_nothing_until_it_ends(
+    node: Node, autojump_clock: object
+) -> None:
+    node.ask("XGROUP", "CREATE", "s", "g", "0", "MKSTREAM")
+    node.ask("XADD", "s", "1-1", "f", "v")
+    node.ask("XREADGROUP", "GROUP", "g", "alice", "STREAMS", "s", ">")
+    client = block(node, *b"XREADGROUP GROUP g bob BLOCK 0 CLAIM 80 STREAMS s >".split())
+    reactor, steps = node.server.reactor, []
+
+    def pass_fence() -> None:
+        steps.append("fence")
+        node.advance(80)
+
+    reactor.update_clock = pass_fence
+    reactor.commit_barrier.append(lambda: steps.append("barrier after reply" if client.out else "early barrier"))
+    replica = Mock(journal_entry=lambda *entry: reactor.schedule(replica))
+    node.server.journal.subscribe(replica)
+    with trio.move_on_after(1):
+        await node.server.blocking.run_timer()
+    assert steps == ["fence", "barrier after reply"]
 
 
 def test_deadlines_of_served_clients_do_not_pile_up(node: Node) -> None:
