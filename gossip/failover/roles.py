@@ -217,6 +217,7 @@ class Roles:
             promotion_epoch=record.promotion_epoch,
             final_position=record.final_position,
         )
+        self._copies.check_final_position()
         drop_moves(self._slot_map.importing, self._myself.owned)
         self._leadership.on_role_changed(is_recovering=True)  # The data may be as old as nodes.conf.
         if not self._replication.loading():
@@ -237,8 +238,9 @@ class Roles:
         """Announce that this node is about to exit, or withdraw that.
 
         A primary publishes its final position, which its disk or a replica must have. A replica leaves the in-sync set.
+        A primary with damaged files keeps the final position that its good files had reached.
         """
-        if self._myself.is_stopped != is_stopped:
+        if self._myself.is_stopped != is_stopped and not (self._myself.is_primary and self._copies.is_damaged()):
             position = self._copies.position() if is_stopped and self._view.is_serving() else NO_DATA
             self._records.change_self(flags=self._myself.record.flags ^ STOPPED, final_position=position)
             for node in self._view.nodes.values():  # An election could overtake the rumor.

@@ -59,7 +59,7 @@ class Copies:
         self._myself = view.myself
         self._may_be_leading = may_be_leading
         self.has_aof = has_aof
-        self.is_shutting_down = False
+        self.is_shutting_down = self._has_old_volume = False
         self.synced_at_ms = NEVER
         self._keeper: tuple[ClusterNode, int] | None = None
         """The node that had this copy's writes when this one left their shard, and its boot ID."""
@@ -73,7 +73,7 @@ class Copies:
         data = self._replication
         if data.loading():
             return CopyStatus(0, 0, 0, 0, LOADING)
-        if data.is_damaged():  # An operator may yet save a part of it, so it outranks an empty copy.
+        if self.is_damaged():  # An operator may yet save a part of it, so it outranks an empty copy.
             return CopyStatus(shard_tag(self._myself.record.shard_id), 0, 0, 1, DAMAGED | UNHEALTHY)
         is_partial = data.has_partial_transaction()
         flags = UNHEALTHY if is_partial or data.has_disk_error() else 0
@@ -84,6 +84,21 @@ class Copies:
             flags |= INTACT if not is_partial and self._is_intact() else 0
         shard_id, config_epoch, epoch, offset = data.position()
         return CopyStatus(shard_tag(shard_id), config_epoch, epoch, offset, flags)
+
+    def is_damaged(self) -> bool:
+        """Return whether this node's files are corrupt, or are known to lack acknowledged writes."""
+        is_rolled_back = self._has_old_volume and self.position() < self._myself.record.final_position
+        return is_rolled_back or self._replication.is_damaged()
+
+    def check_final_position(self) -> None:
+        """Compare the loaded data with a final position that nodes.conf lacked, as the load would have done."""
+        # 1. A leads alone in sync mode, and shuts down. 2. Its whole volume is restored, with an old nodes.conf.
+        # 3. Only the other nodes know how far A had come. If A or a stale replica led, it would serve old data.
+        is_guaranteed = self.has_aof and self._registry.set_of(self._myself) is not None
+        is_behind = not self._replication.loading() and self.position() < self._myself.record.final_position
+        if is_guaranteed and is_behind and not self._config.allow_data_loss:
+            self._has_old_volume = True
+            self._outbox.log("warning", "The data files are from before this node's last shutdown. Check the volume.")
 
     def _may_stand(self) -> bool:
         is_willing = self._myself.electable and not self._config.replica_no_failover
@@ -218,7 +233,7 @@ class Copies:
         knows that it has lost data, the other nodes have no deadline either.
         """
         # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
-        final, is_damaged = self._myself.record.final_position, self._replication.is_damaged()
+        final, is_damaged = self._myself.record.final_position, self.is_damaged()
         has_lost_data = self.position() < final or self._has_lost_its_files()
         if is_damaged and final > NO_DATA:
             # The right files have reached the final position. A copy below it may be from the same wrong volume.

@@ -455,6 +455,46 @@ def test_shard_in_sync_mode_does_not_serve_if_all_members_start_without_their_fi
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.parametrize("remedy", ["undo", "promote the replica", "accept the old files"])
+@pytest.mark.parametrize("restored", [1, 2])
+@in_virtual_time
+def test_primary_whose_whole_volume_is_rolled_back_learns_its_final_position_from_the_others(
+    processes: SimulatedProcesses, restored: int, remedy: str, number: int
+) -> None:
+    primary, replica, voter = nodes = start_nodes(processes, 3, "sync")
+    meet(*nodes)
+    replicate(replica, primary)
+    time.sleep(3)
+    old = {node: node.read_files() for node in (primary, replica)[:restored]}
+    increment(primary, replicas=1)
+    replica.kill(signal.SIGTERM)
+    increment(primary)
+    primary.kill(signal.SIGTERM)
+    good = primary.read_files()
+    for node, files in old.items():
+        node.remove(*node.read_files())
+        node.write_files(files)
+    replica.start()
+    for _ in range(2):
+        primary.start()
+        time.sleep(10)
+        assert not is_serving(primary) and not is_serving(replica)
+        assert "volume" in run_tool(voter, "check")
+        primary.kill(number)
+    if remedy == "undo":
+        primary.remove(*primary.read_files())
+        primary.write_files(good)
+    elif remedy == "accept the old files":
+        primary.arguments += ["--cluster-allow-data-loss", "yes"]
+    primary.start()
+    if remedy == "promote the replica":
+        run_tool(replica, "failover", "--force", "--allow-data-loss", f"{replica.host}:{replica.port}")
+    wait_until(lambda: is_serving(primary) or is_serving(replica), "the shard is up")
+    expected = 3 if remedy == "undo" else 3 - restored
+    assert (primary if is_primary(primary) else replica).call("GET", KEY) == b"%d" % expected
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 @pytest.mark.parametrize("is_replica_stale", [False, True])
 @in_virtual_time
 def test_member_of_the_in_sync_set_leads_only_if_it_has_reached_the_final_position(
