@@ -49,10 +49,20 @@ ProgressCallback = Callable[[int, int], None]
 
 
 def newest_backup(directory: Location, allowed: Collection[Risk] = ()) -> Location:
-    """Return `directory` if it is a backup, or else the newest backup in it. Raise LossRefused if that lacks keys."""
-    if is_backup(directory):
-        return directory
+    """Return `directory` if it is a backup, or else the newest backup in it.
+
+    Raises:
+        OperatorError: If there is no backup, or the choice is ambiguous.
+        LossRefused: If another backup may be newer, or has many more keys.
+    """
     inside = list_backups(directory)
+    if is_backup(directory):
+        if inside:
+            raise OperatorError(
+                f"{directory} is a backup, but also contains others, such as {inside[-1]}. "
+                "Name one of those, or move them away."
+            )
+        return directory
     if not inside:
         raise OperatorError(f"{directory} contains no backup")
     read_manifest(max(inside, key=str))  # If that is damaged, it may have been the newest.
@@ -67,6 +77,12 @@ def newest_backup(directory: Location, allowed: Collection[Risk] = ()) -> Locati
         )
         raise OperatorError(f"{directory} has backups of several clusters. Name one. The newest of each are: {choices}")
     chosen, manifest = found[-1]
+    if later := [path for path, each in found if each.created_at > manifest.created_at]:
+        problem = (
+            f"{chosen} has the highest number, but {later[-1]} has a later time. "
+            "A clock has been wrong, or backups have been copied from another directory"
+        )
+        require_allowed([Loss(Risk.DATA, problem, "Name the backup that you want")], allowed)
     if fuller := [path for path, each in found if not can_replace(manifest, each)]:
         problem = f"the newest backup, {chosen}, lacks most keys of a shard or a database of {fuller[-1]}"
         require_allowed([Loss(Risk.DATA, problem, "Name the backup that you want")], allowed)

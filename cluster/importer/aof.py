@@ -178,6 +178,12 @@ def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Lo
                 "complete, and `events` shows which node was the primary at that time",
                 "Name the primary's directory",
             )
+        elif shard.cutoff.last_s < until_s:
+            yield Loss(
+                Risk.DATA,
+                f"{shard.directory} ends before {format_time(until_s)}, so it may be an outdated copy",
+                "If its shard has only been idle, write any key to that shard, and copy the directory again",
+            )
 
 
 def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Iterator[Loss]:
@@ -244,7 +250,7 @@ def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:
                 f"{shard.directory} does not reach back to {format_time(until_s)}. Nothing was written. "
                 "Choose a later time, try another node of its shard, or restore a backup."
             )
-    last_s = max(shard.cutoff.last_s for shard in shards)  # The AOF of an idle shard ends earlier than the others.
+    last_s = max(shard.cutoff.last_s for shard in shards)
     if until_s > last_s:
         raise OperatorError(
             f"{format_time(until_s)} is after the last recorded time, {format_time(last_s)}. Nothing was written. "

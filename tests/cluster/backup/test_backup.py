@@ -152,6 +152,18 @@ def test_newest_backups_are_kept_and_the_latest_is_restored(tmp_path: Path) -> N
     assert newest_backup(tmp_path).name == names[-1]
 
 
+@pytest.mark.parametrize(("old_name", "reason"), [(".", "also contains others"), ("copied", "has a later time")])
+def test_restore_does_not_guess_between_an_old_backup_and_newer_ones(
+    tmp_path: Path, old_name: str, reason: str
+) -> None:
+    for name, manifest in ((old_name, Manifest(100, (), sequence=7)), ("new", Manifest(200, (), sequence=1))):
+        (tmp_path / name).mkdir(exist_ok=True)
+        (tmp_path / name / "manifest.json").write_text(manifest.render())
+    with pytest.raises(OperatorError, match=reason):
+        newest_backup(tmp_path)
+    assert newest_backup(tmp_path / "new") == tmp_path / "new"
+
+
 @pytest.mark.requires("redis-server")
 @pytest.mark.parametrize(
     ("database", "write", "reason"),

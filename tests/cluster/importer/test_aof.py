@@ -104,6 +104,7 @@ def test_replay_ends_with_the_last_whole_transaction_before_the_cutoff(
         (["#TS:90, #BEHIND, SET a 1, #TS:101, SET a 2"], "may lack writes"),
         (["#TS:90, SET a 1, #TS:101, SET a 2, #TS:102, #BEHIND, SET a 3, #TS:103, SET a 4"], "may lack writes"),
         (["#TS:90, SET a 1, #TS:91, #BEHIND", "#TS:90, SET b 1, #TS:101, SET b 2"], "may lack writes"),
+        (["#TS:90, SET a 1", "#TS:90, SET b 1, #TS:101, SET b 2"], "may be an outdated copy"),
         (["#TS:100, NONSENSE"], "Unknown command 'NONSENSE'"),
     ],
 )
