@@ -95,7 +95,7 @@ def damage(outage: Outage, *ports: int) -> None:
     outage.run("start 7000")
     if 7003 in ports:
         outage.run("stop 7005", "start 7003")  # With every node running, `start` would wait for the shard.
-        outage.follow("pyredis-cluster check  # exits with 1", "has damaged files. Stop it")
+        outage.follow("pyredis-cluster check  # exits with 1", "has rejected its data files. Its log")
 
 
 def damage_after_shutdown(outage: Outage) -> None:
