@@ -213,7 +213,7 @@ def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
     found: list[Any] = []
     with ClusterClient(startup_nodes=cluster.addresses) as client:
         messages = client.pubsub()
-        messages.subscribe("news")
+        messages.subscribe("thread")  # A message of an earlier test may still be on the bus.
 
         def listen() -> None:
             for message in messages.listen():
@@ -221,7 +221,7 @@ def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
 
         thread = threading.Thread(target=listen)
         thread.start()
-        client.publish("news", "1")
+        client.publish("thread", "1")
         cluster.wait_until(lambda: len(found) == 2 and messages._listener.has_callers, "it waits again")
         with pytest.raises(RedisError, match="another thread"):
             messages.get_message()
@@ -234,7 +234,7 @@ def test_closing_ends_another_threads_iteration(cluster: TestCluster) -> None:
 async def test_closing_ends_another_tasks_iteration(cluster: TestCluster) -> None:
     async with TrioClusterClient(startup_nodes=cluster.addresses) as client, trio.open_nursery() as nursery:
         messages = client.pubsub()
-        await messages.subscribe("news")
+        await messages.subscribe("task")
 
         async def listen() -> None:
             async for _ in messages.listen():
@@ -248,14 +248,14 @@ async def test_closing_ends_another_tasks_iteration(cluster: TestCluster) -> Non
 
 async def test_a_cancelled_wait_loses_no_message(cluster: TestCluster) -> None:
     async with TrioClusterClient(startup_nodes=cluster.addresses) as client, client.pubsub() as messages:
-        await messages.subscribe("news")
+        await messages.subscribe("numbers")
         assert (await messages.get_message(timeout=None) or {})["type"] == "subscribe"
         found: list[Any] = []
         async with trio.open_nursery() as nursery:
 
             async def publish() -> None:
                 for number in range(300):
-                    await client.publish("news", number)
+                    await client.publish("numbers", number)
 
             nursery.start_soon(publish)
             patience_s = shortest_s = 0.00002
