@@ -17,6 +17,7 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *
     """Delete all but the newest `keep` backups. Only complete backups with timestamp names are considered.
 
     Backups with another source than `own` neither count nor are deleted. The default is the newest backup.
+    If numbers and times disagree, the newest by either stay, because a copied backup has another directory's number.
 
     Raises:
         LossRefused: If an old backup stays because no later one can replace it. The other old backups are deleted.
@@ -26,10 +27,14 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *
     ]
     own = own or next((each for _, each in reversed(manifests) if each), None)
     found = [(path, each) for path, each in manifests if not (each and own and each.has_other_source(own))]
-    kept = [each for _, each in found[-keep:] if each]
+    times = {path: each.created_at for path, each in found if each and own and each.created_at <= own.created_at}
+    newest = {*(path for path, _ in found[-keep:]), *sorted(times, key=times.__getitem__)[-keep:]}
+    kept = [each for path, each in found if each and path in newest]
     losses = _find_losses([(path.name, each) for path, each in found if each])
     reasons = []
-    for path, old in reversed(found[:-keep]):
+    for path, old in reversed(found):
+        if path in newest:
+            continue
         is_needed = path.name in losses or not (old and any(can_replace(new, old) for new in kept))
         if Risk.BACKUP in allowed or not (is_needed or path.name in losses.values()):
             delete_backup(path)

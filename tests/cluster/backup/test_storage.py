@@ -143,6 +143,20 @@ def test_server_without_an_id_keeps_the_backups_of_a_cluster_at_its_address(tmp_
     assert [path.name for path in list_backups(tmp_path)] == ["0Z", "2Z"]
 
 
+def test_backups_copied_from_another_directory_do_not_displace_newer_ones(tmp_path: Path) -> None:
+    def add(created_at: int, sequence: int) -> list[str]:
+        (path := tmp_path / f"{created_at}Z").mkdir()
+        (path / "manifest.json").write_text(Manifest(created_at, (), sequence=sequence).render())
+        return sorted(path.name for path in tmp_path.iterdir())
+
+    for created_at, sequence in ((4, 1), (5, 2), (1, 70), (2, 71), (6, 72)):
+        add(created_at, sequence)
+    delete_old(tmp_path, 2)
+    assert add(7, 73) == ["2Z", "5Z", "6Z", "7Z"]
+    delete_old(tmp_path, 2)
+    assert [path.name for path in list_backups(tmp_path)] == ["6Z", "7Z"]
+
+
 def test_backups_of_two_clusters_are_not_mistaken_for_each_other(processes: Processes, tmp_path: Path) -> None:
     root, nodes = tmp_path / "backups", {name: processes.node(cluster_enabled="yes") for name in ("shop", "staging")}
     for name, node in nodes.items():
