@@ -50,6 +50,7 @@ class Cutoff:
         last_s: The last time that it records.
         flushes: A description of each of the latest FLUSHALL and FLUSHDB commands.
         is_behind: Whether the AOF may have lacked writes of its shard at the cutoff, or at any later time.
+        may_hide_flush: Whether the base is from the second of the cutoff, and no flush follows it in that second.
     """
 
     def __init__(self, until_s: int | None) -> None:
@@ -57,7 +58,7 @@ class Cutoff:
         self.last_s = 0
         self.flushes: deque[str] = deque(maxlen=FLUSHES_SHOWN)
         self._until_s = until_s
-        self._is_reached = self.is_behind = False
+        self._is_reached = self._ends_at_flush = self.is_behind = self.may_hide_flush = False
         self._has_untimed_commands = False
         self._transaction: list[list[bytes]] | None = None
 
@@ -87,6 +88,7 @@ class Cutoff:
         """Take the time of the base snapshot into account, once all commands have been seen."""
         if not self._has_untimed_commands:
             self.first_s, self.last_s = taken_s, max(self.last_s, taken_s)
+        self.may_hide_flush = taken_s == self._until_s and not self._ends_at_flush
 
     def _advance(self, unix_s: int) -> None:
         self.first_s, self.last_s = self.first_s or unix_s, max(self.last_s, unix_s)
@@ -98,7 +100,8 @@ class Cutoff:
             self._has_untimed_commands |= name != b"SELECT"  # A replica starts each file with that.
         elif name in (b"FLUSHALL", b"FLUSHDB"):
             self.flushes.append(f"{name.decode()} at {format_time(self.last_s)}")
-            self._is_reached |= self.last_s == self._until_s
+            if self.last_s == self._until_s:
+                self._is_reached = self._ends_at_flush = True
 
     def describe(self) -> str:
         if self.first_s is None:
@@ -161,7 +164,7 @@ def replay_directories(
 
 
 def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Loss]:
-    """Find the AOFs that could revert keys to earlier values than they had at that time.
+    """Find the AOFs that could give keys other values than they had at that time.
 
     One node's files cannot show when another took over. So an AOF counts as complete only if its node has been the
     primary, with the AOF on, from that time until now.
@@ -183,6 +186,12 @@ def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Lo
                 Risk.DATA,
                 f"{shard.directory} ends before {format_time(until_s)}, so it may be an outdated copy",
                 "If its shard has only been idle, write any key to that shard, and copy the directory again",
+            )
+        if shard.cutoff.may_hide_flush:
+            yield Loss(
+                Risk.DATA,
+                f"{shard.directory} was rewritten at {format_time(until_s)}, so it cannot undo a flush of that second",
+                "Choose a later time, or restore a backup",
             )
 
 

@@ -11,12 +11,14 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from pyredis_cluster.backup.offline import open_node
 from pyredis_cluster.backup.records import DatabaseMap
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.importer.aof import replay_directories
 from pyredis_cluster.node.persistence.aof import load
+from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 from pyredis_cluster.testing import LocalCluster
 
 from tests.cluster.backup.test_replicas import for_key
@@ -56,6 +58,12 @@ def pass_second() -> int:
     now_s = int(time.time())
     wait_until(lambda: time.time() > now_s + 1.1, "the next second")
     return now_s
+
+
+def pass_whole_second() -> int:
+    """Return the next second once it has ended. No AOF was created or rewritten in that second."""
+    pass_second()
+    return pass_second()
 
 
 @pytest.mark.exhaustive
@@ -113,6 +121,21 @@ def test_unreachable_time_or_unusable_aof_is_rejected(tmp_path: Path, shards: li
         replay(100, *(write_aof(tmp_path / str(index), text) for index, text in enumerate(shards)))
 
 
+@pytest.mark.parametrize("tail", ["SET b 1", "SET b 1, FLUSHALL"])
+@pytest.mark.parametrize("taken_s", [99, 100])
+def test_base_from_the_chosen_second_is_trusted_only_before_a_flush(tmp_path: Path, taken_s: int, tail: str) -> None:
+    directory = write_aof(tmp_path / "aof", f"#TS:100, {tail}, #TS:101, FLUSHALL")
+    with open_node((), 1) as node, open(directory / "base.rdb", "wb") as base:
+        base.writelines(write_snapshot(node.keyspace, aux={b"ctime": b"%d" % taken_s}))
+    manifest = directory / "a.manifest"
+    manifest.write_text("file base.rdb seq 1 type b\n" + manifest.read_text())
+    if taken_s == 100 and "FLUSHALL" not in tail:
+        with pytest.raises(OperatorError, match="cannot undo a flush"):
+            replay(100, directory)
+    else:
+        assert replay(100, directory) == {b"b": b"1"}
+
+
 @pytest.fixture
 def cluster(starts_processes: None) -> Iterator[LocalCluster]:
     """Yield a cluster in which no slow fsync postpones a write into the next second."""
@@ -133,7 +156,7 @@ def test_flushall_is_undone_across_a_rewrite_and_a_slot_migration(cluster: Local
             client.execute_command(*for_key(text, kind, 1))
         client.set("kept", 1, px=900)
         client.persist("kept")
-        early, early_s = contents(*ports_of(cluster)), pass_second()
+        early, early_s = contents(*ports_of(cluster)), pass_whole_second()
         former = cluster.primary_for("string")
         cluster.move_slot("string", next(node for node in cluster.nodes if node.port != former.port))
         slot = former.call("CLUSTER", "KEYSLOT", "string")
@@ -161,7 +184,7 @@ def test_aof_of_redis_is_imported(processes: Processes, target: LocalCluster) ->
     with ClusterClient("127.0.0.1", redis.port) as client:
         fill(client, 100)
     redis.call("RENAME", "key:1", "other slot")
-    wanted, until_s = contents(redis.port), pass_second()
+    wanted, until_s = contents(redis.port), pass_whole_second()
     redis.call("DEL", "key:2")
     command("import", target, redis.call("CONFIG", "GET", "dir")[1].decode(), "--until", until_s)
     assert contents(*ports_of(target)) == wanted
@@ -214,7 +237,7 @@ def test_only_a_lasting_primary_is_replayed_without_a_flag(target: LocalCluster,
         )
 
         def pass_time() -> int:
-            until_s = pass_second()
+            until_s = pass_whole_second()
             other.call("INCR", "a")
             other.call("CLUSTER", "SAVECONFIG")
             return until_s
@@ -245,6 +268,7 @@ def test_only_a_lasting_primary_is_replayed_without_a_flag(target: LocalCluster,
         cluster.failover("b")
         second.call("SET", "b", "newest")
         after_s = pass_time()
+        second.call("SET", "b", "too new")
         assert is_refused(second_dir, before_s) and is_refused(first_copy, after_s)
         assert replay_b(first_copy, before_s, "--allow-data-loss") == b"new"
         assert replay_b(second_dir, after_s) == b"newest"
@@ -257,14 +281,15 @@ def test_shard_that_was_removed_since_is_missed(cluster: LocalCluster, target: L
     with ClusterClient("127.0.0.1", cluster.nodes[0].port) as client:
         fill(client, 20)
     staying, removed = (node.call("CONFIG", "GET", "dir")[1].decode() for node in cluster.nodes)
-    wanted, before_s, port = contents(*ports_of(cluster)), pass_second(), cluster.nodes[1].port
+    wanted, before_s, port = contents(*ports_of(cluster)), pass_whole_second(), cluster.nodes[1].port
+    cluster.nodes[1].call("SET", "a", "too new")
     saved = shutil.copytree(removed, f"{removed}-saved")
     command("rebalance", cluster, "--weight", f"{port}=0", "--yes")
     command("del-node", cluster, port)
     assert "removed nodes" in command("import", target, staying, "--until", before_s, exit_code=1)
     command("import", target, staying, saved, "--until", before_s)
     assert contents(*ports_of(target)) == wanted
-    after_s = pass_second()
+    after_s = pass_whole_second()
     cluster.nodes[0].call("FLUSHALL")
     flush(target)
     command("import", target, staying, "--until", after_s)
