@@ -144,3 +144,22 @@ def test_replica_that_cannot_rebuild_its_aof_may_shut_down(world: World) -> None
     replica.start()
     settle(world)
     truth.check()
+
+
+@simulated(topology="sentinel", persistence="always")
+def test_restart_at_the_announcement_does_not_undo_a_promotion(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    primary.call("SET", "key", "shared")
+    settle(world)
+    with world.partition([primary], [replica, *world.sentinels]):
+        kill(primary)
+        primary.start()
+        wait_for(world, lambda: primary.is_ready)
+        primary.call("SET", "key", "tail")
+        assert world.timeline.wait_for_line("+promoted-slave", 10)
+        kill(replica)
+        replica.start()
+        wait_for(world, lambda: truth.is_leader(replica))
+    settle(world)
+    assert primary.call("GET", "key") == b"shared"
+    truth.check()

@@ -115,6 +115,10 @@ class Rules:
     def check_full_sync(self, copy: Copy, before: Candidates, source: Copy) -> None:
         """Check that a replica was allowed to give up what it had before."""
 
+    def pop_promoted(self, node: Node) -> Copy | None:
+        """Return the process of a node that has been chosen to lead, if that process has not taken over yet."""
+        return None
+
     def find_shard_id(self, data: DataNode) -> str:
         return ""
 
@@ -250,6 +254,9 @@ class SentinelRules(Rules):
         self._asked: dict[Node, list[Report]] = {}
         """What each copy held when a Sentinel began to compare them."""
         self._selections: dict[Copy, _Selection] = {}
+        self._selected: dict[Node, Copy] = {}
+        """By Sentinel."""
+        self._promoted: dict[Node, Copy] = {}
         self._restarts: list[_Restart] = []
         """Those after a crash or with less data, since a primary was last chosen."""
         world.timeline.watchers[self] = None
@@ -273,6 +280,14 @@ class SentinelRules(Rules):
                 selected = self._copies[self._find_node(failover.selected)]
                 yielder = self._primaries[group.primary.report.run_id] if group.primary.report.ahead else None
                 self._selections[selected] = _Selection(reports, leaders, failover.is_forced, yielder)
+                self._selected[sentinel] = selected
+            case ["+promoted-slave", *_] if sentinel in self._selected:
+                promoted = self._selected.pop(sentinel)
+                self._promoted[promoted.node] = promoted
+
+    def pop_promoted(self, node: Node) -> Copy | None:
+        promoted = self._promoted.pop(node, None)
+        return promoted if promoted in self._selections else None
 
     def _find_node(self, server: DataServer) -> Node:
         return next(node for node in self._world.data_nodes if node.address.port == server.address.port)

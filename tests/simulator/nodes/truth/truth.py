@@ -279,6 +279,9 @@ class Truth:
         if (term := self.rules.find_term(copy) if copy.is_primary else None) != copy.term:
             copy.term = term
             if term is not None and (term >= shard.term or not shard.has_leader):
+                # A process that has ended between its promotion and the announcement has led, and then restarted.
+                if (promoted := self.rules.pop_promoted(copy.node)) and promoted is not copy:
+                    self._take_over(promoted)
                 self._take_over(copy)
             elif term is not None:
                 copy.deposed_s = min(copy.deposed_s, self._scheduler.now_s)
