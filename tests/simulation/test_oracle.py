@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable
 
-from tests.node.sentinel.group import kill
+from tests.node.sentinel.group import kill, request_failover
 from tests.simulator.nodes import checks
 from tests.simulator.nodes.faults.state_files import put_file, read_file
 from tests.simulator.nodes.script import settle, wait_for
@@ -162,4 +162,22 @@ def test_restart_at_the_announcement_does_not_undo_a_promotion(world: World) -> 
         wait_for(world, lambda: truth.is_leader(replica))
     settle(world)
     assert primary.call("GET", "key") == b"shared"
+    truth.check()
+
+
+@simulated(topology="sentinel", persistence="always")
+def test_handover_to_a_replica_that_restarts_promotes_its_new_process(world: World) -> None:
+    truth, (primary, replica), leader = Truth(world), world.data_nodes, world.sentinels[0]
+    with world.stall_streams([replica], [primary]):
+        primary.call("SET", "key", "tail")
+        request_failover(leader)
+        wait_for(world, lambda: leader.monitor.failover.selected)
+        leader.process.freeze()
+        kill(replica)
+    replica.start()
+    wait_for(world, lambda: replica.is_ready and replica.data.replication.link_up)
+    leader.process.thaw()
+    wait_for(world, lambda: truth.is_leader(replica))
+    assert replica.call("GET", "key") == b"tail"
+    settle(world)
     truth.check()

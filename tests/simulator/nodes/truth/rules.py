@@ -281,6 +281,12 @@ class SentinelRules(Rules):
                 yielder = self._primaries[group.primary.report.run_id] if group.primary.report.ahead else None
                 self._selections[selected] = _Selection(reports, leaders, failover.is_forced, yielder)
                 self._selected[sentinel] = selected
+            case ["+failover-state-send-slaveof-noone", *_] if failover and failover.selected:
+                # The replica may have restarted during a handover, which then has waited for its new process.
+                latest = self._copies[self._find_node(failover.selected)]
+                selected = self._selected.get(sentinel, latest)
+                if selected in self._selections and latest.data.run_id == failover.selected.report.run_id:
+                    self._selected[sentinel], self._selections[latest] = latest, self._selections.pop(selected)
             case ["+promoted-slave", *_] if sentinel in self._selected:
                 promoted = self._selected.pop(sentinel)
                 self._promoted[promoted.node] = promoted
