@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable
+from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.node.sentinel.group import kill, request_failover
 from tests.simulator.nodes import checks
@@ -180,4 +181,21 @@ def test_handover_to_a_replica_that_restarts_promotes_its_new_process(world: Wor
     wait_for(world, lambda: truth.is_leader(replica))
     assert replica.call("GET", "key") == b"tail"
     settle(world)
+    truth.check()
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_repeated_migrate_changes_nothing_after_a_field_has_expired_on_both_sides(world: World) -> None:
+    truth, (source, target), slot = Truth(world), world.nodes, key_slot(b"b")
+    source.call("HSET", "b", "kept", 1, "expired", 2)
+    source.call("HPEXPIRE", "b", 200, "FIELDS", 1, "expired")
+    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
+    for option in ("COPY", "REPLACE"):
+        source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000, option)
+        world.scheduler.sleep(1)
+    for node in (target, source):
+        node.call("CLUSTER", "SETSLOT", slot, "NODE", target.core.myself.id)
+    settle(world)
+    assert target.call("HKEYS", "b") == [b"kept"]
     truth.check()

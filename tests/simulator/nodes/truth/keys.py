@@ -42,6 +42,8 @@ class Keys:
             elif command is None:
                 self._check_expired(copy, key, old, new)
                 self._add(key, _Write(new, copy.shard))
+                if old and self._arrivals.get(key) is old and key.slot in copy.data.cluster.core.slot_map.importing:
+                    self._arrivals[key] = new  # A repeated MIGRATE may then change nothing on the target.
             elif self._has_ceded(copy, key.slot):
                 self._fail("lost-write", f"{copy} has changed {key} after another shard has taken its slot")
             elif command.name == "migrate" and old is not None:
