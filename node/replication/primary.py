@@ -228,7 +228,7 @@ class PrimarySide:
         for other in self.links.values():
             # It may be this replica's process from before a power cut. Another replica behind NAT acknowledges again.
             if link.run_id and other.address == link.address and other.replica != link.replica:
-                other.ack_offset, other.synced_offset = 0, -1
+                other.ack_offset, other.synced_offset, other.successor = 0, -1, link.replica
         self.links[link.client], self.has_had_replicas = link, True
         self.update_admission_check()
 

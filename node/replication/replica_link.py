@@ -65,6 +65,8 @@ class ReplicaLink:
         """The incarnation that a cluster replica has announced. It identifies the copy of the data that it holds."""
         self.run_id = b""
         """Identifies the process of a pyredis-cluster replica."""
+        self.successor: Hashable = None
+        """Another replica that has connected from this address since the last ACK, and may be this one, restarted."""
         self.listening_port = 0
         self.announced_ip = b""
         self.claim: Claim | None = None
@@ -106,7 +108,7 @@ class ReplicaLink:
 
         Its address would not, because replicas behind NAT can share one.
         """
-        return self.node_id or self.run_id or self
+        return self.successor or self.node_id or self.run_id or self
 
     @property
     def is_redis(self) -> bool:
@@ -201,7 +203,7 @@ class ReplicaLink:
     def acknowledge(self, offset: int, now_ms: int) -> None:
         """Handle REPLCONF ACK."""
         self.ack_offset = max(self.ack_offset, offset)
-        self.ack_time_ms = now_ms
+        self.ack_time_ms, self.successor = now_ms, None
         if self.in_sync:
             self.streaming = True
 

@@ -7,7 +7,7 @@ from copy import deepcopy
 
 import pytest
 from pyredis_cluster.admin.sentinel import read_group
-from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.node.replication.lineage import RECENT_S, Conflict
 
 from tests.node.sentinel.group import Group, is_writable, kill, request_failover, shut_down, simulated_group, with_seeds
@@ -400,7 +400,7 @@ def test_base_file_of_commands_keeps_the_position_of_a_replica(world: World) -> 
 
 
 @simulated_group(replicas=1)
-def test_wait_counts_a_replica_once_after_its_power_cut(world: World) -> None:
+def test_replica_counts_once_after_its_power_cut(world: World) -> None:
     primary, replica = world.data_nodes
     with primary.connect() as client:
         client.call("SET", "key", 1)
@@ -410,6 +410,9 @@ def test_wait_counts_a_replica_once_after_its_power_cut(world: World) -> None:
         wait_for(world, lambda: replica.data.replication.link_up)
         world.scheduler.sleep(0.01)
         assert client.call("WAIT", 1, 0) == 1
+        client.call("CONFIG", "SET", "min-replicas-to-write", 2)
+        with pytest.raises(NodeRefused, match="NOREPLICAS"):
+            client.call("SET", "key", 2)
 
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["detached", "restarted"])
