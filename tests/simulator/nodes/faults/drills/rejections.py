@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any
 
-from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.errors import NodeUnreachable, OperatorError
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Keyring, Kind, Message, RumorKind, encode
 
 from ...machine.network import DatagramSocket
@@ -93,6 +93,18 @@ def _establish(source: Node, slot: int) -> list[str]:
     return f"CLUSTER SYNCSLOTS ESTABLISH {source.core.myself.id} name SLOTSRANGE {slot} {slot}".split()
 
 
+@contextmanager
+def _allowing_flush(run: Injection, target: Node) -> Iterator[None]:
+    """End the block if a client's flush ends the job, and closes its connection before a reply has been sent."""
+    first_line = len(run.world.timeline.lines)
+    try:
+        yield
+    except NodeUnreachable:
+        lines = run.world.timeline.lines[first_line:]
+        if not any(target.name in line.split() and "the database was flushed" in line for line in lines):
+            raise
+
+
 @drill(lambda settings: settings.shards > 1 and not settings.is_slow)
 def pose_as_a_source(run: Injection) -> None:
     """A migration's commands skip ACL checks and redirects, so the target may run only writes to the moving slots."""
@@ -102,14 +114,14 @@ def pose_as_a_source(run: Injection) -> None:
     strays = "FLUSHALL", "SET forbidden: 1", f"RENAME {inside} forbidden:", f"GET {inside}", "ACL USERS", "NO.SUCH"
     for stray in (*strays, f"SELECT {databases}", f"SELECT {'9' * 5000}"):
         wait_for_recovery(run)
-        with target.connect() as connection:
+        with _allowing_flush(run, target), target.connect() as connection:
             connection.call(*_establish(source, slot))
             try:
                 connection.call("SET", inside, 1)  # A flush may end the job first.
                 reply = connection.call(*stray.split())
             except OperatorError:
                 continue
-        raise OperatorError(f"{target} answers {stray} with {reply!r}")
+            raise OperatorError(f"{target} answers {stray} with {reply!r}")
 
 
 @drill(lambda settings: settings.shards > 1 and not settings.is_slow)
@@ -117,7 +129,7 @@ def replace_a_source(run: Injection) -> None:
     """A job that follows a failed one at once must wait until the keys of that one have been purged."""
     source, target, slot = choose_move(run)
     establish = _establish(source, slot)
-    with target.connect() as first, target.connect() as second:
+    with _allowing_flush(run, target), target.connect() as first, target.connect() as second:
         first.call(*establish)
         with suppress(OperatorError):  # A flush may end the job first.
             first.call("SET", f"forbidden:{{{run.load.tag_of(slot)}}}", 1)
