@@ -201,6 +201,8 @@ class DataServer(Instance):
         self.has_boot_role = False
         self.reported_ms = self._polled_ms = self._heard_ms = NEVER
         self._refreshes = 0
+        self._polled_link: InstanceLink | None = None
+        """The link on which a report is awaited."""
         self._subscription = InstanceLink(context.emit)
 
     @property
@@ -221,7 +223,8 @@ class DataServer(Instance):
     def poll(self, period_ms: int) -> None:
         """Request a report if one is due, and keep the subscription alive."""
         context = self._context
-        if context.is_due(self._polled_ms, period_ms) and self.can_send:
+        # Requests that pile up at a slow server would delay its PONG, so that it would be taken for down.
+        if context.is_due(self._polled_ms, period_ms) and self.can_send and self._polled_link is not self.link:
             self._request_report()
         if self._subscription.is_open:
             silence_ms, timing = context.age_ms(self._heard_ms), context.timing
@@ -279,10 +282,11 @@ class DataServer(Instance):
             self._request_report()
 
     def _request_report(self) -> None:
-        self._polled_ms = self._context.now_ms
+        self._polled_ms, self._polled_link = self._context.now_ms, self.link
         self.send("INFO", on_reply=partial(self._on_info, self._refreshes))
 
     def _on_info(self, refreshes: int, reply: object) -> None:
+        self._polled_link = None
         if (report := parse_report(reply)) is None:
             self._report_error(reply)
             return

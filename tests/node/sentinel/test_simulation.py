@@ -521,6 +521,18 @@ def test_sentinel_waits_for_replies_that_come_within_its_timeout(world: World) -
     assert not [line for line in world.timeline.lines[first_line:] if "+sdown" in line]
 
 
+@exhaustive
+@simulated(topology="sentinel", replicas=2, slow_s=0.15)
+def test_polls_do_not_pile_up_at_a_slow_server_during_a_failover(world: World) -> None:
+    (_, _, slow), leader = world.data_nodes, world.sentinels[0]
+    [server] = (each for each in leader.monitor.group.replicas if each.address.port == slow.address.port)
+    slow.process.freeze()
+    request_failover(leader)
+    world.scheduler.sleep(3)
+    assert leader.monitor.failover is not None
+    assert len(server.link.pending) < 15
+
+
 @with_seeds(0, 2, 20)
 @pytest.mark.parametrize("is_planned", [False, True])
 @simulated(
