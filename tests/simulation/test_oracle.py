@@ -199,3 +199,19 @@ def test_repeated_migrate_changes_nothing_after_a_field_has_expired_on_both_side
     settle(world)
     assert target.call("HKEYS", "b") == [b"kept"]
     truth.check()
+
+
+@simulated(topology="sentinel", persistence="always", slow_s=0.15)
+def test_promotion_that_no_sentinel_has_saved_makes_no_leader(world: World) -> None:
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    kill(primary)
+    assert world.timeline.wait_for_line("+failover-state-wait-promotion", 60)
+    [leader] = (each for each in world.sentinels if each.machine is world.timeline.last_writer)
+    wait_for(world, lambda: leader.monitor.group.config_epoch)
+    leader.process.freeze()
+    replica.call("SET", "key", "stray")
+    assert not truth.is_leader(replica)
+    leader.process.thaw()
+    assert world.timeline.wait_for_line("+switch-master", 10)
+    replica.call("SET", "key", "announced")
+    assert truth.is_leader(replica)

@@ -251,6 +251,8 @@ class SentinelRules(Rules):
         """By run ID."""
         self._has_operator_chosen = False
         self._latest = 0, world.data_nodes[0].address.port
+        self._configs: dict[Node, tuple[int, int]] = {}
+        """The config epoch and the primary's port that each Sentinel would announce. It first tries to save them."""
         self._asked: dict[Node, list[Report]] = {}
         """What each copy held when a Sentinel began to compare them."""
         self._selections: dict[Copy, _Selection] = {}
@@ -266,6 +268,7 @@ class SentinelRules(Rules):
         sentinel = next((each for each in self._world.sentinels if each.machine is timeline.last_writer), None)
         if sentinel is None or not sentinel.is_ready:
             return
+        self._read_config(sentinel)  # It logs an event only after saving the state that has led to it.
         group, failover = sentinel.monitor.group, sentinel.monitor.failover
         match timeline.lines[-1].split()[2:]:
             case ["+elected-leader", *_] if failover:
@@ -295,13 +298,20 @@ class SentinelRules(Rules):
         promoted = self._promoted.pop(node, None)
         return promoted if promoted in self._selections else None
 
+    def _read_config(self, sentinel: Node) -> None:
+        group = sentinel.monitor.group
+        self._configs[sentinel] = group.config_epoch, group.primary.address.port
+
     def _find_node(self, server: DataServer) -> Node:
         return next(node for node in self._world.data_nodes if node.address.port == server.address.port)
 
     def find_term(self, copy: Copy) -> Term | None:
         self._primaries[copy.data.run_id] = copy
-        groups = [each.monitor.group for each in self._world.sentinels if each.server and each.is_ready]
-        self._latest = max(((each.config_epoch, each.primary.address.port) for each in groups), default=self._latest)
+        running = [each for each in self._world.sentinels if each.server and each.is_ready]
+        for sentinel in running:
+            if sentinel.monitor.group._context.is_saved or sentinel not in self._configs:
+                self._read_config(sentinel)
+        self._latest = max((self._configs[each] for each in running), default=self._latest)
         epoch, port = self._latest
         if port != copy.node.address.port or copy.data.replication.guard.ahead:
             return None
