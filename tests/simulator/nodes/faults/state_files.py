@@ -203,8 +203,9 @@ def old_nodes_conf(run: Injection) -> Steps:
     if restored.last_vote_epoch < current.last_vote_epoch:
         node.forgotten_epoch = max(node.forgotten_epoch, current.last_vote_epoch)
     node.forgotten_promises.update(current.promises.values())
-    yield
-    if restored.records[current.my_id].shard_id != current.records[current.my_id].shard_id:
+    if restored.records[current.my_id].shard_id == current.records[current.my_id].shard_id:
+        yield
+    else:  # Start it at once, because no other fault that starts it expects a rejection.
         yield from run.start_or_undo(node, partial(put_file, disk, NODES_FILE, original))
     node.start()
 
