@@ -38,8 +38,6 @@ SWITCH_LAG_MAX_MS: Final = 100
 """At a switch to async mode, held replies are sent unless they have been stuck for longer than this."""
 
 _RECORD_AUX: Final = b"cluster-record"
-_UNFLAGGED_READS: Final = frozenset({"cluster|getkeysinslot", "fcall", "function|dump", "function|list"})
-"""The commands that can reveal keys or functions without having the flag `readonly`."""
 _NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError(
     "The latest writes are not on enough replicas to be read. Run `pyredis-cluster check` to find "
@@ -167,7 +165,7 @@ class Durability:
     def _reject_for_shortage(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         if command.is_write:
             return _NOT_ENOUGH_REPLICAS
-        return _UNREPLICATED if self._has_unreplicated_writes and _reads_data(command) else None
+        return _UNREPLICATED if self._has_unreplicated_writes and command.reveals_data else None
 
     def _renew_lease(self) -> None:
         with self.driver.changing() as core:
@@ -369,10 +367,6 @@ class Durability:
         return "leader" if core.leadership.can_commit() else "starting"
 
 
-def _reads_data(command: Command) -> bool:
-    return "readonly" in command.flags or command.name in _UNFLAGGED_READS
-
-
 def _reject_data_command(client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-    uses_data = command.is_write or _reads_data(command) or (command.may_write and "pubsub" not in command.flags)
+    uses_data = command.is_write or command.reveals_data or (command.may_write and "pubsub" not in command.flags)
     return DOWN if uses_data and not client.flags & CLIENT_PRIMARY else None

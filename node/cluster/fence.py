@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
-from ..execution.command import CHECK_WRITE, Command
+from ..execution.command import CHECK_ANY, Command
 from ..execution.connection import Connection
 from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
@@ -33,7 +33,7 @@ class Fence:
 
     Commands and replies continue once a majority has confirmed the role. Otherwise the fence closes the connections
     with pending replies, which tells the clients that the outcome is unknown. From then on, the router rejects commands
-    with keys, and the fence rejects the other writes.
+    with keys, and the fence rejects the other writes. After a restart it also rejects the other reads, such as KEYS.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class Fence:
         """Hold back the pending replies if the core has just lost its confirmation."""
         if self._rejects_writes != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
             self._rejects_writes = not self._rejects_writes
-            self._context.admission.toggle(Admission.FENCE, CHECK_WRITE, self._reject_write, on=self._rejects_writes)
+            self._context.admission.toggle(Admission.FENCE, CHECK_ANY, self._reject, on=self._rejects_writes)
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
         if not was_confirmed or self._was_confirmed or self._held or not self._core.is_serving():
             return
@@ -119,8 +119,9 @@ class Fence:
         if self._held:
             self._reactor.commit_barrier.append(self._release_replies)
 
-    def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
-        if not command.is_write or client.flags & CLIENT_PRIMARY:
+    def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
+        hides_data = self._core.leadership.is_recovering and not self._context.config.cluster_allow_reads_when_down
+        if not (command.is_write or (hides_data and command.reveals_data)) or client.flags & CLIENT_PRIMARY:
             return None
         if self._core.health.is_isolated and command.name in ("flushall", "flushdb"):
             return None if self._core.config.allow_data_loss else _FLUSH_WITHOUT_QUORUM

@@ -40,6 +40,8 @@ CHECK_CHANNELS = 128
 DATABASE_POSITIONS = {"select": (1,), "swapdb": (1, 2), "move": (2,), "copy": ()}
 """The commands that can name a database, and where. COPY does so in an option."""
 
+_UNFLAGGED_READS = frozenset({"cluster|getkeysinslot", "fcall", "function|dump", "function|list"})
+"""The commands that can reveal keys or functions without having the flag `readonly`."""
 _STATUS_COMMANDS = frozenset({
     "auth", "client|setinfo", "client|setname", "cluster|info", "cluster|myid", "cluster|nodes", "cluster|shards",
     "cluster|slots", "config|get", "config|set", "hello", "info", "ping", "role", "select",
@@ -273,6 +275,11 @@ class Command:
     def is_interruptible(self) -> bool:
         """Whether it only reads, so that it can stop at any point."""
         return (self.reads_keys and not self.may_write) or self.name.startswith("command|")
+
+    @property
+    def reveals_data(self) -> bool:
+        """Whether it can show keys or functions without being a write."""
+        return "readonly" in self.flags or self.name in _UNFLAGGED_READS
 
     @property
     def is_data_command(self) -> bool:

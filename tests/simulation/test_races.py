@@ -260,3 +260,22 @@ def test_full_sync_does_not_start_inside_a_busy_script(world: World) -> None:
     primary.machine.call_cost_ns //= 3000
     settle(world)
     assert [node.call("GET", "count") for node in world.nodes] == [b"20"] * 3
+
+
+@simulated(topology="cluster", shards=3, replicas=0, persistence="always")
+def test_restarted_primary_lists_no_keys_until_it_has_won(world: World) -> None:
+    node = world.nodes[0]
+    node.call("SET", "b", 1)
+    with world.partition([node], world.nodes[1:]):
+        node.machine.cut_power()
+        node.start()
+        wait_for(world, lambda: node.is_ready)
+        for command in ("DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "CLUSTER GETKEYSINSLOT 3300 1", "FUNCTION LIST"):
+            with pytest.raises(NodeRefused, match="CLUSTERDOWN"):
+                node.call(*command.split())
+        with pytest.raises(NodeRefused, match="the cluster is down"):
+            node.call("EVAL", "return redis.call('KEYS', '*')", 0)
+        node.call("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
+        assert node.call("KEYS", "*") == [b"b"]
+    settle(world)
+    assert node.call("KEYS", "*") == [b"b"]

@@ -356,7 +356,7 @@ class AppendOnlyFile:
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         rejects_reads = self.is_failing_to_sync  # They could show an unacknowledged write that a restart undoes.
-        is_read = command.is_data_command or command.reads_keys  # DBSIZE, for example, is a server command.
+        is_read = command.is_data_command or command.reveals_data  # DBSIZE, for example, is a server command.
         is_rejected = command.is_write or command.name == "ping" or (rejects_reads and is_read)
         if not is_rejected or client.flags & CLIENT_PRIMARY or self.context.state.is_replica:
             return None

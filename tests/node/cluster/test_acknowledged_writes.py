@@ -297,6 +297,7 @@ def test_reset_replica_restarts_empty_and_keeps_its_new_cluster(processes: Simul
     node.kill(signal.SIGTERM)
     node.start()
     assert "I have keys" not in node.log()
+    wait_until(lambda: info(node)["cluster_state"] == "ok", "it serves again")
     assert (node.call("DBSIZE"), info(node)["cluster_known_nodes"]) == (0, "3")
 
 
