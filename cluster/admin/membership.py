@@ -164,9 +164,17 @@ def _require_enough_databases(member: AdminConnection, new_node: AdminConnection
 
 
 def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
-    """Replace the function libraries of a new primary with the cluster's."""
-    payload = source.pipeline([["FUNCTION", "DUMP"]])[0]
-    if isinstance(payload, bytes):  # Redis 6 has no functions
+    """Replace the function libraries of a new primary with the cluster's.
+
+    Raises:
+        NodeRefused: If `source` does not show its libraries, as while it is recovering.
+    """
+    try:
+        payload = source.call("FUNCTION", "DUMP")
+    except NodeRefused as error:
+        if UNKNOWN_COMMAND not in error.message:  # Redis 6 has no functions.
+            raise
+    else:
         new_node.call("FUNCTION", "RESTORE", payload, "FLUSH")
 
 
