@@ -226,9 +226,7 @@ class PrimarySide:
         if link.is_redis:
             self._replication.guard.on_redis_replica(self._replication.branches)
         for other in self.links.values():
-            # It may be this replica's process from before a power cut. Another replica behind NAT acknowledges again.
-            if link.run_id and other.address == link.address and other.replica != link.replica:
-                other.ack_offset, other.synced_offset, other.successor = 0, -1, link.replica
+            other.on_replica_connected(link)
         self.links[link.client], self.has_had_replicas = link, True
         self.update_admission_check()
 

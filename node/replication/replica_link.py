@@ -65,7 +65,7 @@ class ReplicaLink:
         """The incarnation that a cluster replica has announced. It identifies the copy of the data that it holds."""
         self.run_id = b""
         """Identifies the process of a pyredis-cluster replica."""
-        self.successor: Hashable = None
+        self._successor: Hashable = None
         """Another replica that has connected from this address since the last ACK, and may be this one, restarted."""
         self.listening_port = 0
         self.announced_ip = b""
@@ -108,7 +108,7 @@ class ReplicaLink:
 
         Its address would not, because replicas behind NAT can share one.
         """
-        return self.successor or self.node_id or self.run_id or self
+        return self._successor or self.node_id or self.run_id or self
 
     @property
     def is_redis(self) -> bool:
@@ -203,9 +203,17 @@ class ReplicaLink:
     def acknowledge(self, offset: int, now_ms: int) -> None:
         """Handle REPLCONF ACK."""
         self.ack_offset = max(self.ack_offset, offset)
-        self.ack_time_ms, self.successor = now_ms, None
+        self.ack_time_ms, self._successor = now_ms, None
         if self.in_sync:
             self.streaming = True
+
+    def on_replica_connected(self, new: ReplicaLink) -> None:
+        """Withdraw this link's acknowledgements if `new` may be the same replica, restarted after a power cut.
+
+        If it is another replica behind the same NAT, this one acknowledges again.
+        """
+        if new.run_id and new.address == self.address and new.replica != self.replica:
+            self.ack_offset, self.synced_offset, self._successor = 0, -1, new.replica
 
     def enter(self, *, no_delay: bool) -> None:
         """Turn the client into a replica, whose connection carries only the stream."""
