@@ -7,10 +7,12 @@ Writes that no claim covers may vanish.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from math import inf
 from typing import NamedTuple, Self
 
 from pyredis_cluster.gossip.model.member import ClusterNode
+from pyredis_cluster.node.sentinel.core.failover import Failover
 from pyredis_cluster.node.sentinel.core.instances import DataServer
 from pyredis_cluster.node.server.data_node import DataNode
 
@@ -71,14 +73,23 @@ class Claim(NamedTuple):
         return self.reason in (PLANNED, HANDOVER)
 
 
-class _Selection(NamedTuple):
-    """The copies that answered a Sentinel before it selected one, and the `leaders` that have to hand over."""
+@dataclass
+class _Selection:
+    """What a Sentinel's failover has chosen from. It is kept until the selected copy leads."""
 
+    failover: Failover
+    selected: Copy
     reports: list[Report]
+    """Those of the copies that answered the Sentinel."""
     leaders: list[Copy]
+    """Those that have to hand over."""
     is_forced: bool
     yielder: Copy | None
     """The primary's process, if it has reported that it is behind."""
+    is_promoted: bool = False
+
+    def is_ended_by(self, leader: Copy) -> bool:
+        return self.selected is leader or (self.is_promoted and self.selected.node is leader.node)
 
 
 class _Restart(NamedTuple):
@@ -115,7 +126,7 @@ class Rules:
     def check_full_sync(self, copy: Copy, before: Candidates, source: Copy) -> None:
         """Check that a replica was allowed to give up what it had before."""
 
-    def pop_promoted(self, node: Node) -> Copy | None:
+    def find_promoted(self, node: Node) -> Copy | None:
         """Return the process of a node that has been chosen to lead, if that process has not taken over yet."""
         return None
 
@@ -255,10 +266,8 @@ class SentinelRules(Rules):
         """The config epoch and the primary's port that each Sentinel would announce. It first tries to save them."""
         self._asked: dict[Node, list[Report]] = {}
         """What each copy held when a Sentinel began to compare them."""
-        self._selections: dict[Copy, _Selection] = {}
-        self._selected: dict[Node, Copy] = {}
-        """By Sentinel."""
-        self._promoted: dict[Node, Copy] = {}
+        self._selections: list[_Selection] = []
+        """The latest comes first."""
         self._restarts: list[_Restart] = []
         """Those after a crash or with less data, since a primary was last chosen."""
         world.timeline.watchers[self] = None
@@ -270,6 +279,7 @@ class SentinelRules(Rules):
             return
         self._read_config(sentinel)  # It logs an event only after saving the state that has led to it.
         group, failover = sentinel.monitor.group, sentinel.monitor.failover
+        ongoing = next((each for each in self._selections if each.failover is failover), None)
         match timeline.lines[-1].split()[2:]:
             case ["+elected-leader", *_] if failover:
                 self._has_operator_chosen |= failover.is_manual
@@ -282,21 +292,22 @@ class SentinelRules(Rules):
                 leaders = [each.copy for each in asked if each.copy.term is not None and each.copy.is_loaded]
                 selected = self._copies[self._find_node(failover.selected)]
                 yielder = self._primaries[group.primary.report.run_id] if group.primary.report.ahead else None
-                self._selections[selected] = _Selection(reports, leaders, failover.is_forced, yielder)
-                self._selected[sentinel] = selected
-            case ["+failover-state-send-slaveof-noone", *_] if failover and failover.selected:
+                selection = _Selection(failover, selected, reports, leaders, failover.is_forced, yielder)
+                self._selections.insert(0, selection)
+            case ["+failover-state-send-slaveof-noone", *_] if failover and failover.selected and ongoing:
                 # The replica may have restarted during a handover, which then has waited for its new process.
                 latest = self._copies[self._find_node(failover.selected)]
-                selected = self._selected.get(sentinel, latest)
-                if selected in self._selections and latest.data.run_id == failover.selected.report.run_id:
-                    self._selected[sentinel], self._selections[latest] = latest, self._selections.pop(selected)
-            case ["+promoted-slave", *_] if sentinel in self._selected:
-                promoted = self._selected.pop(sentinel)
-                self._promoted[promoted.node] = promoted
+                if latest.data.run_id == failover.selected.report.run_id:
+                    ongoing.selected = latest
+            case ["+promoted-slave", *_] if ongoing:
+                ongoing.is_promoted = True
 
-    def pop_promoted(self, node: Node) -> Copy | None:
-        promoted = self._promoted.pop(node, None)
-        return promoted if promoted in self._selections else None
+    def find_promoted(self, node: Node) -> Copy | None:
+        promoted = (each.selected for each in self._selections if each.is_promoted)
+        return next((copy for copy in promoted if copy.node is node), None)
+
+    def _find_selection(self, copy: Copy) -> _Selection | None:
+        return next((each for each in self._selections if each.selected is copy), None)
 
     def _read_config(self, sentinel: Node) -> None:
         group = sentinel.monitor.group
@@ -323,9 +334,10 @@ class SentinelRules(Rules):
     def list_claims(self, shard: Shard, winner: Copy, version: Version) -> Iterator[Claim]:
         if (old := shard.leader) is None:
             return
-        if (selection := self._selections.pop(winner, None)) is None:
+        if (selection := self._find_selection(winner)) is None:
             self._on_restart(shard, old, version)
             return
+        self._selections = [each for each in self._selections if not each.is_ended_by(winner)]
         restarts, self._restarts = self._restarts, []
         if (yielder := selection.yielder) and not selection.is_forced:
             writes = (each for each in shard.history.acknowledged.ancestors() if each.is_write)
@@ -372,10 +384,10 @@ class SentinelRules(Rules):
                 source = source.upstream or source
         if source.is_chosen or copy.chosen_link is copy.data.replication.link:
             # "An operator chooses with `REPLICAOF`". No Sentinel can promote the old data any more.
-            for reports in (*self._asked.values(), *(each.reports for each in self._selections.values())):
+            for reports in (*self._asked.values(), *(each.reports for each in self._selections)):
                 reports[:] = [copy.report() if each.copy is copy else each for each in reports]
             return
-        if source.has_been_replica or source in self._selections:
+        if source.has_been_replica or self._find_selection(source):
             return  # A Sentinel has chosen it.
         for history in (copy.shard.history.acknowledged, *(each.acknowledged for each in self._restarts)):
             if not copy.may_include(required := _share(before, history)):

@@ -280,7 +280,7 @@ class Truth:
             copy.term = term
             if term is not None and (term >= shard.term or not shard.has_leader):
                 # A process that has ended between its promotion and the announcement has led, and then restarted.
-                if (promoted := self.rules.pop_promoted(copy.node)) and promoted is not copy:
+                if (promoted := self.rules.find_promoted(copy.node)) and promoted is not copy:
                     self._take_over(promoted)
                 self._take_over(copy)
             elif term is not None:
