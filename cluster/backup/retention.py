@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise, zip_longest
 
 from pyredis_cluster.gossip.model.slot_set import range_mask
@@ -51,16 +51,31 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *
 def _find_losses(backups: Sequence[tuple[str, Manifest]]) -> dict[str, str]:
     """Map the name of the last backup before each loss to that of the next backup, which stays as the evidence.
 
-    A later loss of at least as much data supersedes a loss. Otherwise a queue that drains daily would fill the disk.
+    A later loss supersedes a loss if it is at least as large, and every shard and database had been refilled before it.
+    Otherwise a queue that drains daily would fill the disk.
     """
     # 1. A server returns empty. 2. Clients write as many new keys. Only the empty backup still shows the loss.
     losses: dict[str, str] = {}
-    later: list[Manifest] = []
+    later: list[tuple[Manifest, int]] = []
     for (next_name, new), (name, old) in pairwise(reversed(backups)):
-        if not can_replace(new, old) and not any(can_replace(each, old, share=1) for each in later):
+        if can_replace(new, old):
+            continue
+        size = _measure_loss(new, old)
+        if not any(later_size >= size and can_replace(before, old, share=1) for before, later_size in later):
             losses[name] = next_name
-            later.append(old)
+            later.append((old, size))
     return losses
+
+
+def _measure_loss(new: Manifest, old: Manifest) -> int:
+    """Return the least that has been lost between two backups, in keys, or in bytes for the backups of 0.3.0."""
+    databases = zip_longest(new.database_key_counts, old.database_key_counts, fillvalue=0)
+    before, after = _measure_shards(old, new)
+    return max(
+        sum(before.values()) - sum(after.values()),
+        sum(max(0, old_count - count) for count, old_count in databases),
+        sum(max(0, size - _sum_overlapping(after, slots)) for slots, size in before.items()),
+    )
 
 
 def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
@@ -71,19 +86,24 @@ def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
     databases = zip_longest(new.database_key_counts, old.database_key_counts, fillvalue=0)
     if any(count < share * old_count for count, old_count in databases):
         return False
-    has_counts = all(len(each.key_counts) == len(each.shards) for each in (new, old))
-    before, after = (_measure_shards(each, in_keys=has_counts) for each in (old, new))
+    before, after = _measure_shards(old, new)
     # A manifest has no counts by slot. So if slots have moved, any one of those shards may have lost all that is gone.
     moved = [size for slots, size in before.items() if slots not in after]
     missing = sum(moved) - sum(size for slots, size in after.items() if slots not in before)
     return all(missing <= (1 - share) * size for size in moved if size) and all(
-        sum(after[other] for other in after if other & slots) >= share * size for slots, size in before.items()
+        _sum_overlapping(after, slots) >= share * size for slots, size in before.items()
     )
 
 
-def _measure_shards(manifest: Manifest, *, in_keys: bool) -> dict[int, int]:
-    """Return each shard's number of keys or bytes, by the mask of its slots."""
-    return {
-        sum(range_mask(*each) for each in shard.slots): manifest.key_counts[index] if in_keys else shard.bytes
-        for index, shard in enumerate(manifest.shards)
-    }
+def _sum_overlapping(sizes: dict[int, int], slots: int) -> int:
+    return sum(size for other, size in sizes.items() if other & slots)
+
+
+def _measure_shards(*manifests: Manifest) -> Iterator[dict[int, int]]:
+    """Yield the sizes of each backup's shards by the mask of their slots: in keys if all have counts, or in bytes."""
+    in_keys = all(len(each.key_counts) == len(each.shards) for each in manifests)
+    for manifest in manifests:
+        yield {
+            sum(range_mask(*each) for each in shard.slots): manifest.key_counts[index] if in_keys else shard.bytes
+            for index, shard in enumerate(manifest.shards)
+        }

@@ -102,6 +102,8 @@ def test_jobs_that_start_in_the_same_second_each_take_a_backup(
         pytest.param([(90,), (9,), (9,), (0,)], [0, 1, 2, 3], id="two losses"),
         pytest.param([(90,), (0,), (50,), (90,), (200,)], [0, 1, 4], id="filled with other keys"),
         pytest.param([(90,), (0,), (60,), (0,)], [0, 1, 2, 3], id="emptied again"),
+        pytest.param([(90, 0), (0, 0), (90, 1), (90, 0), (90, 0)], [0, 1, 2, 3, 4], id="refilled, and a small loss"),
+        pytest.param([(90,), (0,), (90,), (40,)], [0, 1, 2, 3], id="refilled, and a smaller loss"),
         pytest.param([(90,), (0,)] * 4, [6, 7], id="drained daily"),
         pytest.param([(90,), (30, 30, 30), (45, 45)], [2], id="resharded"),
         pytest.param([(0,), (0,), (0,)], [2], id="always empty"),
