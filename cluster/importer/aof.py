@@ -19,7 +19,7 @@ from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
-from pyredis_cluster.node.persistence.aof.writer import BEHIND_MARK
+from pyredis_cluster.node.persistence.aof.writer import BEHIND_MARK, UNTIMED_MARK
 from pyredis_cluster.node.persistence.rdb.writer import CLUSTER_ID_AUX, CLUSTER_NAME_AUX, write_snapshot
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.server.data_node import DataNode
@@ -50,7 +50,7 @@ class Cutoff:
         last_s: The last time that it records.
         flushes: A description of each of the latest FLUSHALL and FLUSHDB commands.
         is_behind: Whether the AOF may have lacked writes of its shard at the cutoff, or at any later time.
-        may_hide_flush: Whether the base is from the second of the cutoff, and no flush follows it in that second.
+        is_untimed: Whether the cutoff falls among writes that were logged without timestamps.
     """
 
     def __init__(self, until_s: int | None) -> None:
@@ -58,7 +58,7 @@ class Cutoff:
         self.last_s = 0
         self.flushes: deque[str] = deque(maxlen=FLUSHES_SHOWN)
         self._until_s = until_s
-        self._is_reached = self._ends_at_flush = self.is_behind = self.may_hide_flush = False
+        self._is_reached = self.is_behind = self.is_untimed = False
         self._has_untimed_commands = False
         self._transaction: list[list[bytes]] | None = None
 
@@ -71,6 +71,7 @@ class Cutoff:
                 if found := _TIMESTAMP.fullmatch(name):
                     self._advance(int(found[1]))
                 self.is_behind |= name == BEHIND_MARK
+                self.is_untimed |= name == UNTIMED_MARK and not self._is_reached
             elif name == b"MULTI":
                 self._transaction = []
                 selected.append(args)
@@ -88,20 +89,19 @@ class Cutoff:
         """Take the time of the base snapshot into account, once all commands have been seen."""
         if not self._has_untimed_commands:
             self.first_s, self.last_s = taken_s, max(self.last_s, taken_s)
-        self.may_hide_flush = taken_s == self._until_s and not self._ends_at_flush
 
     def _advance(self, unix_s: int) -> None:
         self.first_s, self.last_s = self.first_s or unix_s, max(self.last_s, unix_s)
         self._is_reached |= self._until_s is not None and unix_s > self._until_s
         self.is_behind &= self._is_reached
+        self.is_untimed &= self._is_reached
 
     def _observe(self, name: bytes) -> None:
         if self.first_s is None:
             self._has_untimed_commands |= name != b"SELECT"  # A replica starts each file with that.
         elif name in (b"FLUSHALL", b"FLUSHDB"):
             self.flushes.append(f"{name.decode()} at {format_time(self.last_s)}")
-            if self.last_s == self._until_s:
-                self._is_reached = self._ends_at_flush = True
+            self._is_reached |= self.last_s == self._until_s
 
     def describe(self) -> str:
         if self.first_s is None:
@@ -187,7 +187,13 @@ def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Lo
                 f"{shard.directory} ends before {format_time(until_s)}, so it may be an outdated copy",
                 "If its shard has only been idle, write any key to that shard, and copy the directory again",
             )
-        if shard.cutoff.may_hide_flush:
+        if shard.cutoff.is_untimed:
+            yield Loss(
+                Risk.DATA,
+                f"{shard.directory} has no timestamps around {format_time(until_s)}, so later writes could be replayed",
+                "Choose a time at which aof-timestamp-enabled was on",
+            )
+        if shard.cutoff.first_s == until_s:
             yield Loss(
                 Risk.DATA,
                 f"{shard.directory} was rewritten at {format_time(until_s)}, so it cannot undo a flush of that second",

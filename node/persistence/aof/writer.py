@@ -31,10 +31,13 @@ HISTORY_MARK: Final = b"#HISTORY:"
 """Starts our annotation with the journal offset and the replication ID."""
 BEHIND_MARK: Final = b"#BEHIND"
 """Follows a timestamp at which the file may lack writes of its shard: on a replica, or when the AOF is turned off."""
+UNTIMED_MARK: Final = b"#UNTIMED"
+"""Precedes writes without timestamps, which would otherwise seem to have the time of the previous one."""
 
 _BLANK_MAX_BYTES: Final = 1024
 _NO_STAMP: Final = (0, False)
 """A Unix time in seconds, and whether BEHIND_MARK follows it."""
+_UNTIMED: Final = (-1, False)
 _BLOCK: Final = Struct("QH")
 """The journal offset at the end of a block, and the size of its prefix."""
 
@@ -95,10 +98,8 @@ class AofWriter:
         start, end, history = self.offset, self._journal.offset, self._replication.history()
         self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
         is_behind = is_last or self._context.state.is_replica
-        timestamp = self._take_timestamp(is_behind=is_behind)
-        prefix = self._header if self.size == self._header_offset else b""
-        if timestamp and is_behind:
-            prefix += BEHIND_MARK + b"\r\n"
+        timestamp, mark = self._take_timestamp(is_behind=is_behind)
+        prefix = (self._header if self.size == self._header_offset else b"") + mark
         if history != self._history:
             prefix += encode_history(start, history)
         if 0 < end - start <= WRITE_MAX_BYTES:
@@ -125,13 +126,17 @@ class AofWriter:
         if self.offset == self._journal.offset and self._replication.history() != self._history:
             self.write()
 
-    def _take_timestamp(self, *, is_behind: bool) -> bytes:
-        """Return a timestamp annotation once per second, and when `is_behind` changes, if configured."""
+    def _take_timestamp(self, *, is_behind: bool) -> tuple[bytes, bytes]:
+        """Return a timestamp and a mark. Both are empty unless the second, `is_behind` or the setting has changed."""
+        before = self._stamp
         if not self._context.config.aof_timestamp_enabled:
-            return b""
-        (before_s, was_behind), now_s = self._stamp, self._context.clock.real_unix_ms // 1000
+            self._stamp = _UNTIMED
+            return b"", b"" if before == _UNTIMED else UNTIMED_MARK + b"\r\n"
+        (before_s, was_behind), now_s = before, self._context.clock.real_unix_ms // 1000
         self._stamp = now_s, is_behind
-        return b"#TS:%d\r\n" % now_s if now_s > before_s or is_behind != was_behind else b""
+        if now_s <= before_s and is_behind == was_behind:
+            return b"", b""
+        return b"#TS:%d\r\n" % now_s, BEHIND_MARK + b"\r\n" if is_behind else b""
 
     def _annotate(self, timestamp: bytes, chunks: Iterable[bytes]) -> bytes:
         """Return the lines that precede a block: its timestamp and, if configured, its checksum."""

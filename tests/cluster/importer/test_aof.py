@@ -73,7 +73,7 @@ def test_replay_ends_with_the_last_whole_transaction_before_the_cutoff(
 ) -> None:
     rng, now_s, data = Random(seed), 100, dict[bytes, bytes]()
     monkeypatch.setattr(load, "READ_BYTES", 7 * 20**seed)
-    files, expected = [["#TS:100"]], {}
+    files, expected = [["#TS:99", "#TS:100"]], {}
     while now_s < 106:
         before = dict(data)
         lines = rng.choices(["APPEND", "FLUSHALL", "#TS"], [12, 1, 2], k=rng.randint(1, 4))
@@ -113,6 +113,8 @@ def test_replay_ends_with_the_last_whole_transaction_before_the_cutoff(
         (["#TS:90, SET a 1, #TS:101, SET a 2, #TS:102, #BEHIND, SET a 3, #TS:103, SET a 4"], "may lack writes"),
         (["#TS:90, SET a 1, #TS:91, #BEHIND", "#TS:90, SET b 1, #TS:101, SET b 2"], "may lack writes"),
         (["#TS:90, SET a 1", "#TS:90, SET b 1, #TS:101, SET b 2"], "may be an outdated copy"),
+        (["#TS:100, SET a 1, FLUSHALL, #TS:101, SET a 2"], "cannot undo a flush"),
+        (["#TS:90, SET a 1, #UNTIMED, DEL a, #TS:101, SET b 2"], "no timestamps around"),
         (["#TS:100, NONSENSE"], "Unknown command 'NONSENSE'"),
     ],
 )
@@ -123,17 +125,34 @@ def test_unreachable_time_or_unusable_aof_is_rejected(tmp_path: Path, shards: li
 
 @pytest.mark.parametrize("tail", ["SET b 1", "SET b 1, FLUSHALL"])
 @pytest.mark.parametrize("taken_s", [99, 100])
-def test_base_from_the_chosen_second_is_trusted_only_before_a_flush(tmp_path: Path, taken_s: int, tail: str) -> None:
+def test_base_from_the_chosen_second_is_not_trusted(tmp_path: Path, taken_s: int, tail: str) -> None:
     directory = write_aof(tmp_path / "aof", f"#TS:100, {tail}, #TS:101, FLUSHALL")
     with open_node((), 1) as node, open(directory / "base.rdb", "wb") as base:
         base.writelines(write_snapshot(node.keyspace, aux={b"ctime": b"%d" % taken_s}))
     manifest = directory / "a.manifest"
     manifest.write_text("file base.rdb seq 1 type b\n" + manifest.read_text())
-    if taken_s == 100 and "FLUSHALL" not in tail:
+    if taken_s == 100:
         with pytest.raises(OperatorError, match="cannot undo a flush"):
             replay(100, directory)
     else:
         assert replay(100, directory) == {b"b": b"1"}
+
+
+def test_gap_in_the_timestamps_is_harmless_away_from_the_cutoff(tmp_path: Path) -> None:
+    text = "#TS:90, #UNTIMED, SET a 1, #TS:100, SET b 1, #TS:101, #UNTIMED, DEL a"
+    assert replay(100, write_aof(tmp_path / "aof", text)) == {b"a": b"1", b"b": b"1"}
+
+
+def test_node_records_that_timestamps_were_off(processes: Processes) -> None:
+    node = processes.node(appendonly="yes", appendfsync="always")
+    node.call("SET", "key", 1)
+    node.call("CONFIG", "SET", "aof-timestamp-enabled", "no")
+    until_s = pass_whole_second()
+    node.call("DEL", "key")
+    node.call("CONFIG", "SET", "aof-timestamp-enabled", "yes")
+    node.call("SET", "other", 1)
+    with pytest.raises(OperatorError, match="no timestamps around"):
+        replay(until_s, node.directory)
 
 
 @pytest.fixture
@@ -219,7 +238,7 @@ def test_import_of_only_some_shards_needs_a_flag(cluster: LocalCluster, target: 
 def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: Path) -> None:
     nodes = "a h:1@2 master - 0 0 1 connected 0-9\nb h:3@4 {}master - 0 0 2 connected 10-16383\n"
     nodes += "c h:5@6 {}slave a 0 0 1 connected\nvars currentEpoch 2 lastVoteEpoch 0\n"
-    primary, replica = (write_aof(tmp_path / name / "aof", f"#TS:100, SET {name} 1").parent for name in "bc")
+    primary, replica = (write_aof(tmp_path / name / "aof", f"#TS:99, #TS:100, SET {name} 1").parent for name in "bc")
     (primary / "nodes-3.conf").write_text(nodes.format("myself,", ""))
     (replica / "nodes-5.conf").write_text(nodes.format("", "myself,"))
     with pytest.raises(OperatorError, match="10 slots of h:1"):
