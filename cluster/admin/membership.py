@@ -164,7 +164,7 @@ def _require_enough_databases(member: AdminConnection, new_node: AdminConnection
 
 
 def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
-    """Replace the function libraries of a new primary with the cluster's.
+    """Replace the function libraries of a primary that has no slots with the cluster's.
 
     Raises:
         NodeRefused: If `source` does not show its libraries, as while it is recovering.
@@ -174,7 +174,8 @@ def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
     except NodeRefused as error:
         if UNKNOWN_COMMAND not in error.message:  # Redis 6 has no functions.
             raise
-    else:
+        return
+    if new_node.call("FUNCTION", "DUMP") != payload:
         new_node.call("FUNCTION", "RESTORE", payload, "FLUSH")
 
 

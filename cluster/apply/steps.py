@@ -241,9 +241,7 @@ class MoveSlots(Step):
     def run(self, cluster: Observation) -> None:
         self.require_capacity(cluster.topology)
         [move] = self.first_part().moves
-        source, target = cluster.nodes[move.source], cluster.nodes[move.target]
-        if not target.myself.ranges:
-            membership.copy_functions(source.connection, target.connection)
+        source = cluster.nodes[move.source]
         seeds = [source.address, *(each.address for each in cluster.topology.members.values())]
         goals = plan_goals([move], cluster.topology)
 

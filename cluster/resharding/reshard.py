@@ -15,6 +15,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access
 from ..admin.evictions import hold_eviction, require_no_evictions
+from ..admin.membership import copy_functions
 from ..admin.plan import Address, Move
 from ..admin.topology import ClusterIdentity, Member, Topology, read_member, read_topology
 from ..admin.waiting import describe_disagreement, wait_for
@@ -194,6 +195,8 @@ class Resharder:
             batch = self._choose_batch(topology, source, target, goal)
             if len(batch.slots) == source.myself.slot_count and not source.myself.importing:
                 self._reject_stray_keys(source, range(SLOT_COUNT))  # It is about to become a replica and lose them.
+            if not target.myself.ranges:  # Clients have not sent it their changes to the libraries.
+                copy_functions(source.connection, target.connection)
             hold_eviction(topology, [target], allows_eviction=self._allows_eviction)
             self._move(topology, batch)
         except (NodeUnreachable, NodeRefused) as error:

@@ -62,22 +62,23 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
 @functions.command("list")
 @with_target
 def list_functions(operator: Operator, target: Target) -> None:
-    """List the libraries and their functions. Exits with 1 if a library is missing or disabled on a primary."""
+    """List the libraries and their functions. Exits with 1 if a primary lacks one, or has another version of it."""
     with target.read(allow_standalone=True) as topology:
-        replies, failures = _ask(operator, topology, "FUNCTION", "LIST")
-    found: dict[str, tuple[list[str], set[str]]] = {}
+        replies, failures = _ask(operator, topology, "FUNCTION", "LIST", "WITHCODE")
+    found: dict[str, tuple[list[str], bytes, set[str]]] = {}
     for address, reply in replies.items():
         for library in reply:
             fields = dict(zip(library[::2], library[1::2], strict=True))
             names = [dict(zip(each[::2], each[1::2], strict=True))[b"name"].decode() for each in fields[b"functions"]]
-            known_names, addresses = found.setdefault(fields[b"library_name"].decode(), ([], set()))
+            code = fields[b"library_code"]
+            known_names, first_code, addresses = found.setdefault(fields[b"library_name"].decode(), ([], code, set()))
             known_names[:] = known_names or names
-            if b"error" not in fields:
+            if b"error" not in fields and code == first_code:
                 addresses.add(address)
-    for name, (names, addresses) in sorted(found.items()):
+    for name, (names, _, addresses) in sorted(found.items()):
         missing = [address for address in replies if address not in addresses]
         failures += len(missing)
-        absence = (f"  disabled or missing on {', '.join(missing)}", "red") if missing else ""
+        absence = (f"  different, disabled or missing on {', '.join(missing)}", "red") if missing else ""
         operator.console.print(Text.assemble((name, "cyan"), f"  {', '.join(names)}", absence))
     if failures:
         sys.exit(1)
