@@ -8,7 +8,7 @@ from functools import partial
 
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.membership import add_node, choose_primary, forget_node
-from pyredis_cluster.admin.topology import read_member, read_topology
+from pyredis_cluster.admin.topology import Member, Topology, read_member, read_topology
 from pyredis_cluster.errors import OperatorError
 
 from ..settings import Settings
@@ -43,8 +43,8 @@ def changing_members(run: Injection) -> Iterator[None]:
 def add(world: World, node: Node, members: Sequence[Node], shard_id: str = "") -> None:
     """Run `add-node` until an empty node is a member. If a fault interrupts that, it may remain a spare primary.
 
-    With `shard_id`, name that shard's primary. The tool cannot tell a shard whose replica will return from one whose
-    replica is being replaced.
+    With `shard_id`, the node becomes a replica in that shard, if the shard has slots. The tool cannot tell a shard
+    whose replica will return from one whose replica is being replaced.
     """
     deadline_s = world.scheduler.now_s + JOIN_TIMEOUT_FACTOR * world.recovery_timeout_s
     while True:
@@ -53,21 +53,30 @@ def add(world: World, node: Node, members: Sequence[Node], shard_id: str = "") -
                 read_topology([each.address for each in members], world.access) as topology,
                 AdminConnection(node.address, world.access) as connection,
             ):
-                new = read_member(connection)
+                new, named = read_member(connection), _find_primary(members, topology, shard_id)
                 if new.node_id in topology.members and len(new.views) > 1:
+                    if named and new.is_primary and not new.myself.ranges:
+                        connection.call("CLUSTER", "REPLICATE", named.node_id)
                     return
                 if node not in world.data_nodes:
                     world.data_nodes.append(node)
-                records = [each.core.myself.record for each in world.list_primaries()]
-                wanted = {each.id for each in records if each.shard_id == shard_id and each.slots}
-                named = [each for each in topology.primaries if each.node_id in wanted]
-                add_node(topology, connection, named[0] if named else choose_primary(topology, new.location))
+                add_node(topology, connection, named or choose_primary(topology, new.location))
                 return
         except OperatorError as error:
             world.timeline.note("", f"[add-node of {node} failed: {error}]")
             if world.scheduler.now_s > deadline_s:
                 raise Violation("unavailable", f"{node} cannot join: {error}") from None
         world.scheduler.sleep(world.settings.timeout_ms / 1000)
+
+
+def _find_primary(members: Sequence[Node], topology: Topology, shard_id: str) -> Member | None:
+    """Return a shard's primary, or None if the shard has no slots. Raise OperatorError while that primary is away."""
+    known = (each for member in members if member.is_ready for each in member.core.nodes.values())
+    owner_ids = {each.id for each in known if each.owned and each.record.shard_id == shard_id}
+    primary = next((each for each in topology.primaries if each.node_id in owner_ids), None)
+    if owner_ids and primary is None:
+        raise OperatorError(f"shard {shard_id} has no reachable primary")
+    return primary
 
 
 def remove(world: World, node_id: str, remaining: Sequence[Node]) -> bool:
