@@ -211,6 +211,7 @@ def test_aof_of_redis_is_imported(processes: Processes, target: LocalCluster) ->
 
 def test_indexes_that_a_flush_dropped_return(processes: Processes, target: LocalCluster) -> None:
     node = processes.node(appendonly="yes", appendfsync="no")
+    pass_second()  # An AOF cannot undo a flush of the second in which it starts.
     node.call("FT.CREATE", "index", "SCHEMA", "field", "TEXT")
     node.call("FLUSHDB")
     directory = node.call("CONFIG", "GET", "dir")[1].decode()
