@@ -22,6 +22,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.cluster.cli.conftest import in_empty_directory  # noqa: F401
 from tests.cluster.cli.test_cli import run, succeed
+from tests.cluster.importer.test_aof import pass_second
 from tests.support.docs import ROOT, Block, Runner, blocks_for
 
 from .test_docs_examples import Folder, split_commands
@@ -79,6 +80,11 @@ class Outage:
                 return
             time.sleep(0.5)
         pytest.fail(f"{command}\n{result.output}")
+
+
+def flush_later(outage: Outage) -> None:
+    pass_second()  # An AOF cannot undo a flush of the second in which it starts.
+    outage.run("call flushall")
 
 
 def fail_a_save(outage: Outage) -> None:
@@ -143,7 +149,7 @@ FAULTS: dict[str, tuple[str, Callable[[Outage], None]]] = {
     "If a local cluster remembers the password": ("", run_lines("config set requirepass forgotten")),
     "Set a new password": ("", run_lines("call catalog set requirepass forgotten")),
     "Add an administrator": ("", lose_named_administrator),
-    "Replay the AOFs": ("", run_lines("call flushall")),
+    "Replay the AOFs": ("", flush_later),
     "Restore a backup": ("", run_lines("backup backups/today", "call flushall")),
 }
 """The options of `create` and the fault for each heading."""
