@@ -48,7 +48,7 @@ class Fence:
     ) -> None:
         self._reactor = reactor
         self._context = context
-        self._rejects_writes = False
+        self._is_rejecting = False
         self._clients = clients
         self._driver = driver
         self._core = core = driver.core
@@ -105,9 +105,9 @@ class Fence:
 
     def update(self) -> None:
         """Hold back the pending replies if the core has just lost its confirmation."""
-        if self._rejects_writes != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
-            self._rejects_writes = not self._rejects_writes
-            self._context.admission.toggle(Admission.FENCE, CHECK_ANY, self._reject, on=self._rejects_writes)
+        if self._is_rejecting != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
+            self._is_rejecting = not self._is_rejecting
+            self._context.admission.toggle(Admission.FENCE, CHECK_ANY, self._reject, on=self._is_rejecting)
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
         if not was_confirmed or self._was_confirmed or self._held or not self._core.is_serving():
             return

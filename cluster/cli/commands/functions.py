@@ -62,7 +62,7 @@ def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> 
 @functions.command("list")
 @with_target
 def list_functions(operator: Operator, target: Target) -> None:
-    """List the libraries and their functions. Exits with 1 if a primary lacks one, or has another version of it."""
+    """List the libraries and their functions. Exits with 1 if one is different, disabled or missing on a primary."""
     with target.read(allow_standalone=True) as topology:
         replies, failures = _ask(operator, topology, "FUNCTION", "LIST", "WITHCODE")
     found: dict[str, tuple[list[str], bytes, set[str]]] = {}

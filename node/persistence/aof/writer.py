@@ -38,6 +38,7 @@ _BLANK_MAX_BYTES: Final = 1024
 _NO_STAMP: Final = (0, False)
 """A Unix time in seconds, and whether BEHIND_MARK follows it."""
 _UNTIMED: Final = (-1, False)
+"""The stamp once UNTIMED_MARK has been written. Any real time is later, and so gets a timestamp."""
 _BLOCK: Final = Struct("QH")
 """The journal offset at the end of a block, and the size of its prefix."""
 
