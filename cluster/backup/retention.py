@@ -1,9 +1,9 @@
-"""Delete old backups, except the last one from before a loss of data."""
+"""Delete old backups, except the last one from before each loss of data."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from itertools import pairwise, zip_longest
 
 from pyredis_cluster.gossip.model.slot_set import range_mask
@@ -30,13 +30,16 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *
     times = {path: each.created_at for path, each in found if each and own and each.created_at <= own.created_at}
     newest = {*(path for path, _ in found[-keep:]), *sorted(times, key=times.__getitem__)[-keep:]}
     kept = [each for path, each in found if each and path in newest]
-    losses = _find_losses([(path.name, each) for path, each in found if each])
+    # 1. A server returns empty. 2. Clients write as many new keys. Only the empty backup still shows the loss.
+    # So the backups on both sides of a loss stay, until an operator deletes one of them.
+    readable = [(path, each) for path, each in found if each]
+    losses = {before: after for (before, old), (after, new) in pairwise(readable) if not can_replace(new, old)}
     reasons = []
     for path, old in reversed(found):
         if path in newest:
             continue
-        is_needed = path.name in losses or not (old and any(can_replace(new, old) for new in kept))
-        if Risk.BACKUP in allowed or not (is_needed or path.name in losses.values()):
+        is_needed = path in losses or not (old and any(can_replace(new, old) for new in kept))
+        if Risk.BACKUP in allowed or not (is_needed or path in losses.values()):
             delete_backup(path)
         elif old:
             kept.append(old)
@@ -48,50 +51,20 @@ def delete_old(directory: Location, keep: int, allowed: Collection[Risk] = (), *
         require_allowed([Loss(Risk.BACKUP, "; ".join(reasons), "Restore or delete what was kept")], allowed)
 
 
-def _find_losses(backups: Sequence[tuple[str, Manifest]]) -> dict[str, str]:
-    """Map the name of the last backup before each loss to that of the next backup, which stays as the evidence.
-
-    A later loss supersedes a loss if it is at least as large, and every shard and database had been refilled before it.
-    Otherwise a queue that drains daily would fill the disk.
-    """
-    # 1. A server returns empty. 2. Clients write as many new keys. Only the empty backup still shows the loss.
-    losses: dict[str, str] = {}
-    later: list[tuple[Manifest, int]] = []
-    for (next_name, new), (name, old) in pairwise(reversed(backups)):
-        if can_replace(new, old):
-            continue
-        size = _measure_loss(new, old)
-        if not any(later_size >= size and can_replace(before, old, share=1) for before, later_size in later):
-            losses[name] = next_name
-            later.append((old, size))
-    return losses
-
-
-def _measure_loss(new: Manifest, old: Manifest) -> int:
-    """Return the least that has been lost between two backups, in keys, or in bytes for the backups of 0.3.0."""
-    databases = zip_longest(new.database_key_counts, old.database_key_counts, fillvalue=0)
-    before, after = _measure_shards(old, new)
-    return max(
-        sum(before.values()) - sum(after.values()),
-        sum(max(0, old_count - count) for count, old_count in databases),
-        sum(max(0, size - _sum_overlapping(after, slots)) for slots, size in before.items()),
-    )
-
-
-def can_replace(new: Manifest, old: Manifest, share: float = 0.5) -> bool:
-    """Return whether `new` has at least a share of the data of each old shard and database.
+def can_replace(new: Manifest, old: Manifest) -> bool:
+    """Return whether `new` has at least half of the data of each old shard and database.
 
     Testing for an empty backup is not enough: a single shard may have returned empty, and clients keep writing to it.
     """
     databases = zip_longest(new.database_key_counts, old.database_key_counts, fillvalue=0)
-    if any(count < share * old_count for count, old_count in databases):
+    if any(count < old_count / 2 for count, old_count in databases):
         return False
     before, after = _measure_shards(old, new)
     # A manifest has no counts by slot. So if slots have moved, any one of those shards may have lost all that is gone.
     moved = [size for slots, size in before.items() if slots not in after]
     missing = sum(moved) - sum(size for slots, size in after.items() if slots not in before)
-    return all(missing <= (1 - share) * size for size in moved if size) and all(
-        _sum_overlapping(after, slots) >= share * size for slots, size in before.items()
+    return all(missing <= size / 2 for size in moved if size) and all(
+        _sum_overlapping(after, slots) >= size / 2 for slots, size in before.items()
     )
 
 

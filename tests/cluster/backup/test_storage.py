@@ -104,7 +104,7 @@ def test_jobs_that_start_in_the_same_second_each_take_a_backup(
         pytest.param([(90,), (0,), (60,), (0,)], [0, 1, 2, 3], id="emptied again"),
         pytest.param([(90, 0), (0, 0), (90, 1), (90, 0), (90, 0)], [0, 1, 2, 3, 4], id="refilled, and a small loss"),
         pytest.param([(90,), (0,), (90,), (40,)], [0, 1, 2, 3], id="refilled, and a smaller loss"),
-        pytest.param([(90,), (0,)] * 4, [6, 7], id="drained daily"),
+        pytest.param([(90,), (0,), (200,), (200,), (0,)], [0, 1, 3, 4], id="refilled, and a larger loss"),
         pytest.param([(90,), (30, 30, 30), (45, 45)], [2], id="resharded"),
         pytest.param([(0,), (0,), (0,)], [2], id="always empty"),
     ],
