@@ -60,7 +60,7 @@ class RumorHandler:
             raise Dropped("malformed")
         node = self._view.nodes.get(rumor[1].hex())
         if kind == RumorKind.REMOVAL:
-            self._membership.on_removal(unpack_removal(rumor[1:5]), rumor[5], sender)
+            self._membership.on_removal(unpack_removal(rumor[1:6]), rumor[6], sender)
         elif kind == RumorKind.MOVED:
             if node is self._myself:
                 self._rediscovery.on_moved(rumor[2], rumor[3])

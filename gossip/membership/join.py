@@ -293,7 +293,9 @@ class Membership:
 
     def forget(self, node: ClusterNode) -> None:
         """Remove `node` from the cluster until it is invited again."""
-        self._removals.set_removed(node.id, is_removed=True)
+        # Without a quorum, the operator is giving up the other side, whatever that side elects.
+        is_conditional = not node.owned and not self._health.is_isolated
+        self._removals.set_removed(node.id, is_removed=True, void_from=node.record.version + 1 if is_conditional else 0)
         self._drop_removed()
 
     def on_removal(self, entry: Removal, digest_before: int, sender: ClusterNode) -> None:
@@ -313,13 +315,21 @@ class Membership:
         self._removals.clear()
 
     def _drop_removed(self) -> None:
-        """Drop the members that have been removed.
+        """Drop the members that have been removed, or revoke the removal of one that has taken over slots since.
 
         A replica needs its primary's record to take over or to find the successor. Its digest then differs from the
         others', so a later sync completes the removal.
         """
         for node in [node for node in self._view.nodes.values() if self._removals.is_removed(node.id)]:
-            if node is self._myself or node is self._view.my_primary():
+            if node is self._myself:
+                continue
+            # 1. A removes its replica B, and crashes before it has told any member. 2. B replaces A, and serves.
+            # 3. A returns. If the removal counted, the slots would go back to A, which lacks B's writes.
+            if node.owned and 0 < self._removals.entries[node.id].void_from <= node.record.version:
+                self._removals.set_removed(node.id, is_removed=False)
+                self._outbox.log("warning", f"Node {node.label} has taken over slots, so its removal is revoked.")
+                continue
+            if node is self._view.my_primary():
                 continue
             for address, handshake in list(self._handshakes.items()):
                 if handshake.answered_by == node.id or address == node.address:

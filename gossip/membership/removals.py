@@ -22,16 +22,19 @@ REMOVALS_MAX: Final = 1024
 
 def unpack_removal(fields: Any) -> Removal:
     """Decode an entry from the bus, or raise Dropped."""
-    if not isinstance(fields, (list, tuple)) or [type(part) for part in fields] != [bytes, int, bytes, int]:
+    if not isinstance(fields, (list, tuple)) or [type(part) for part in fields] != [bytes, int, bytes, int, int]:
         raise Dropped("malformed")
-    node_id, version, author_id, author_version = fields
+    node_id, version, author_id, author_version, void_from = fields
     if not len(node_id) == len(author_id) == ID_BYTES or not 0 <= author_version < version <= COUNTER_MAX:
         raise Dropped("malformed")
-    return Removal(version, node_id.hex(), author_id.hex(), author_version)
+    if not 0 <= void_from <= COUNTER_MAX:
+        raise Dropped("malformed")
+    return Removal(version, node_id.hex(), author_id.hex(), author_version, void_from)
 
 
-def _pack(entry: Removal) -> tuple[bytes, int, bytes, int]:
-    return bytes.fromhex(entry.node_id), entry.version, bytes.fromhex(entry.author_id), entry.author_version
+def _pack(entry: Removal) -> tuple[bytes, int, bytes, int, int]:
+    node_id, author_id = bytes.fromhex(entry.node_id), bytes.fromhex(entry.author_id)
+    return node_id, entry.version, author_id, entry.author_version, entry.void_from
 
 
 class Removals:
@@ -56,13 +59,13 @@ class Removals:
     def is_new(self, entry: Removal) -> bool:
         return entry.node_id not in self.entries or entry > self.entries[entry.node_id]
 
-    def set_removed(self, node_id: str, *, is_removed: bool) -> None:
+    def set_removed(self, node_id: str, *, is_removed: bool, void_from: int = 0) -> None:
         """Remove a node, or end its removal, on this node's authority."""
         if is_removed != self.is_removed(node_id):
             version, my_id = self.latest_version() + 1, self._view.myself.id
             if version % 2 != int(is_removed):
                 version += 1
-            self.publish(Removal(version, node_id, my_id, self._version_of(my_id)), origin=True)
+            self.publish(Removal(version, node_id, my_id, self._version_of(my_id), void_from), origin=True)
 
     def publish(self, entry: Removal, *, origin: bool) -> None:
         """Save and spread an entry that was made in the current state, or raise Dropped if it is implausible."""
@@ -72,7 +75,7 @@ class Removals:
         self._store([entry])
         self._outbox.persist()
 
-    def export(self) -> list[tuple[bytes, int, bytes, int]]:
+    def export(self) -> list[tuple[bytes, int, bytes, int, int]]:
         """Return all entries, for anti-entropy."""
         return [_pack(entry) for entry in self.entries.values()]
 

@@ -76,12 +76,15 @@ class Removal(NamedTuple):
         version: Odd if the node is removed. It is above the version of every entry that the author had.
         author_id: The member that made this entry.
         author_version: The version of the entry about the author at that time, or 0.
+        void_from: The removal is void if the node owns slots in this version of its record or a later one.
+            If this is 0, the removal applies in any case.
     """
 
     version: int
     node_id: str
     author_id: str
     author_version: int
+    void_from: int = 0
 
 
 class CatalogStamp(NamedTuple):

@@ -147,7 +147,7 @@ class RumorKind(IntEnum):
     NOTICE = 1  # id, version of a record that is too large for a datagram
     SUSPECT = 2  # id, version, Evidence
     FAIL = 3  # id, version
-    REMOVAL = 4  # id, version, author, the author's version, digest of the earlier entries (see `removals`)
+    REMOVAL = 4  # id, version, author, the author's version, void_from, digest of the earlier entries (see `removals`)
     DELTA = 5  # id, record without slots, digest of the record with them, steps (see `deltas`)
     UNSHARDED_DATABASES = 6  # bitmap of databases, its epoch
     MOVED = 7  # id, the IP in its record, the IP that its datagrams come from; sent only to that member
@@ -160,7 +160,7 @@ _RUMOR_FIELDS: dict[int, tuple[type, ...]] = {
     RumorKind.NOTICE: (bytes, int),
     RumorKind.SUSPECT: (bytes, int, int),
     RumorKind.FAIL: (bytes, int),
-    RumorKind.REMOVAL: (bytes, int, bytes, int, int),
+    RumorKind.REMOVAL: (bytes, int, bytes, int, int, int),
     RumorKind.DELTA: (bytes, bytes, int, bytes),
     RumorKind.UNSHARDED_DATABASES: (bytes, int),
     RumorKind.MOVED: (bytes, bytes, bytes),

@@ -346,8 +346,9 @@ def _read_catalog_vote(text: str) -> CatalogVote:
 
 
 def _read_removal(text: str) -> Removal:
-    version, node_id, author_id, author_version = text.split(":")
-    return Removal(int(version), _node_id(node_id), _node_id(author_id), int(author_version))
+    version, node_id, author_id, author_version, *rest = text.split(":")
+    [void_from] = rest or ["0"]  # The files of 0.3.0 lack this field.
+    return Removal(int(version), _node_id(node_id), _node_id(author_id), int(author_version), int(void_from))
 
 
 def _read_node(words: list[str], state: SavedState) -> None:

@@ -19,6 +19,11 @@ def forget(at: SimNode, node: SimNode) -> None:
     at.apply()
 
 
+def force_failover(replica: SimNode) -> None:
+    admin.failover(replica.live_core(), "force", replica.clock())
+    replica.apply()
+
+
 def invite(simulation: Simulation, at: SimNode, node: SimNode) -> None:
     admin.meet(at.live_core(), node.ip, 7000, None, at.clock())
     at.apply()
@@ -83,6 +88,39 @@ def test_removals_by_a_removed_node_are_revoked(seed: int, is_invited: bool) -> 
         simulation.run(10)
         assert all(victim.id in node.live_core().nodes for node in majority)
     expect_members(simulation, simulation.nodes if is_invited else [*majority, stale])
+
+
+@pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.long)])
+def test_members_agree_on_a_removal_that_races_with_a_promotion(seeds: int) -> None:
+    for seed in range(seeds):
+        rng, (simulation, owners, (replica, *_)) = Random(seed), create(seed)
+        author, delay_ms = rng.choice(owners), rng.choice([rng.uniform(0, 10), 3000])
+        simulation.cut([author], simulation.nodes, delay_ms)
+        forget(author, replica)
+        force_failover(replica)
+        simulation.run(delay_ms + 10_000)
+        stays = replica.id in author.live_core().nodes
+        assert stays or delay_ms < 3000, seed
+        members = [node for node in simulation.nodes if stays or node is not replica]
+        expect_members(simulation, members)
+        assert all(node.live_core().health.ok for node in members), seed
+
+
+def test_majority_that_was_given_up_stays_removed_whatever_it_elects() -> None:
+    simulation, _, (promoted, shared, _) = create(0)
+    primary_ids = {node.live_core().myself.primary_id for node in (promoted, shared)}
+    minority = [node for node in simulation.nodes if node.id in primary_ids]
+    given_up = [node for node in simulation.nodes if node not in (*minority, shared)]
+    simulation.cut(minority, [*given_up, shared], 60_000)
+    simulation.cut([*given_up, shared], minority, 60_000)
+    simulation.run(5000)
+    for node in given_up:
+        forget(minority[0], node)
+    force_failover(promoted)
+    simulation.run(2000)
+    assert shared.live_core().nodes[promoted.id].owned
+    simulation.heal()
+    expect_members(simulation, [*minority, shared])
 
 
 @pytest.mark.parametrize("limit", [1, 2])

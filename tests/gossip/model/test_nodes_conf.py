@@ -151,6 +151,12 @@ def test_fields_that_redis_lacks_survive_a_restart() -> None:
     assert {name: getattr(loaded, name) for name in fields} == fields
 
 
+@pytest.mark.parametrize(("suffix", "void_from"), [(":7", 7), pytest.param("", 0, id="0.3.0")])
+def test_removal_loads(suffix: str, void_from: int) -> None:
+    [entry] = load(f"{ITSELF}\n{VARS} removals 1:{record(2).id}:{record(3).id}:0{suffix}\n").removals
+    assert entry == (1, record(2).id, record(3).id, 0, void_from)
+
+
 def test_file_with_sentinel_shard_names_loads() -> None:
     text = Bench(record(1, slots=1)).core.dump()
     assert (
