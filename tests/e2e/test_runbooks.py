@@ -22,8 +22,8 @@ from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.cluster.cli.conftest import in_empty_directory  # noqa: F401
 from tests.cluster.cli.test_cli import run, succeed
-from tests.cluster.importer.test_aof import pass_second
 from tests.support.docs import ROOT, Block, Runner, blocks_for
+from tests.support.processes import pass_second
 
 from .test_docs_examples import Folder, split_commands
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.processes import Processes, free_port, wait_until
+from tests.support.processes import Processes, free_port, wait_for_cluster_ok
 from tests.support.requirements import require
 
 pytestmark = pytest.mark.requires("valkey-9")
@@ -24,7 +24,7 @@ def test_node_survives_fuzzed_commands_and_loads_their_aof(processes: Processes,
     node = processes.node(appendonly="yes", maxmemory="500mb", **clustered)
     if clustered:
         node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "the cluster is ok")
+        wait_for_cluster_ok(node)
     # With these, the fuzzer would connect to random addresses, or take away the node's slots.
     node.call("ACL", "SETUSER", "default", "-migrate", "-cluster", "+cluster|nodes", "+cluster|slots")
 

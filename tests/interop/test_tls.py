@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import redis
 
-from tests.support.processes import in_sync, wait_until
+from tests.support.processes import in_sync, wait_for_cluster_ok, wait_until
 
 from .test_replication import DEBUG, load_while
 
@@ -54,7 +54,7 @@ def test_running_cluster_can_switch_to_tls(processes: Processes, certificates: C
     replica.call("CLUSTER", "MEET", "127.0.0.1", primary.port)
     node_id = primary.call("CLUSTER", "MYID")
     wait_until(lambda: node_id in replica.call("CLUSTER", "NODES"), "the nodes have met")
-    wait_until(lambda: b"cluster_state:ok" in replica.call("CLUSTER", "INFO"), "the cluster is up")
+    wait_for_cluster_ok(replica)
     replica.call("CLUSTER", "REPLICATE", node_id)
     wait_until(lambda: in_sync(primary, replica), "the replica is in sync")
     for server in (primary, replica):

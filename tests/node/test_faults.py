@@ -19,7 +19,7 @@ from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.local.ports import BUS_PORT_OFFSET
 
-from tests.support.processes import free_port, wait_until
+from tests.support.processes import free_port, wait_for_cluster_ok, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -264,7 +264,7 @@ def test_node_exits_when_it_cannot_save_nodes_conf(processes: Processes) -> None
 def test_garbage_on_the_bus_is_dropped_and_clients_are_served(processes: Processes) -> None:
     node = processes.node(cluster_enabled="yes", cluster_secret="of-this-test")
     node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "the cluster is ok")
+    wait_for_cluster_ok(node)
     address = ("127.0.0.1", node.port + BUS_PORT_OFFSET)
     rng = Random(SEED)
     datagrams = [rng.randbytes(size) for size in (0, 1, 9, 60, 1400, 4000)] + [b"\x01" + rng.randbytes(300)]

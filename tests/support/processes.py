@@ -91,6 +91,18 @@ def wait_until(condition: Callable[[], Any], what: str, timeout_s: float = START
     return value
 
 
+def wait_for_cluster_ok(*nodes: Any) -> None:
+    """Wait until each server process or embedded node reports `cluster_state:ok`."""
+    wait_until(lambda: all(b"cluster_state:ok" in node.call("CLUSTER", "INFO") for node in nodes), "the cluster is ok")
+
+
+def pass_second() -> int:
+    """Return the current second once it has ended."""
+    now_s = int(time.time())
+    wait_until(lambda: time.time() > now_s + 1.1, "the next second")
+    return now_s
+
+
 class ForkedNode(psutil.Process):
     """A node that was forked, which is ten times as fast as a normal start. Its exit status is not known."""
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pyredis_cluster import ClusterClient
 from pyredis_cluster.testing import LocalCluster
 
-from tests.support.processes import Processes, wait_until
+from tests.support.processes import Processes, wait_for_cluster_ok, wait_until
 
 
 def test_cluster_wide_commands_reach_a_new_primary(processes: Processes) -> None:
@@ -18,7 +18,7 @@ def test_cluster_wide_commands_reach_a_new_primary(processes: Processes) -> None
         secret = "/".join(first.call("CONFIG", "GET", name)[1].decode() for name in ("dir", "cluster-secret-file"))
         second = processes.node(cluster_enabled="yes", cluster_secret_file=secret, cluster_databases="16")
         second.call("CLUSTER", "MEET", first.host, first.port)
-        wait_until(lambda: b"cluster_state:ok" in second.call("CLUSTER", "INFO"), "the node has joined")
+        wait_for_cluster_ok(second)
         slot = first.call("CLUSTER", "KEYSLOT", "b")
         first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", second.call("CLUSTER", "MYID"))
         wait_until(lambda: b"success" in first.call("CLUSTER", "GETSLOTMIGRATIONS")[0], "the slot has moved")

@@ -11,7 +11,7 @@ import pytest
 from pyredis_cluster.recipes import Cache, FixedWindow, SlidingWindow, TokenBucket, WriteBehindCache, cached
 from pyredis_cluster.testing import LocalCluster
 
-from tests.support.processes import Processes, wait_until
+from tests.support.processes import Processes, wait_for_cluster_ok
 
 from .support import CLIENTS, CLUSTER_CLIENTS, PATIENT_S, resolve, run_with_client
 
@@ -84,7 +84,7 @@ def redis_url(module_processes: Processes) -> str:
     """Start a Redis Cluster of one node, which standalone clients can use too."""
     server = module_processes.redis(cluster_enabled="yes", cluster_announce_ip="127.0.0.1")
     server.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    wait_until(lambda: b"cluster_state:ok" in server.call("CLUSTER", "INFO"), "Redis serves its slots")
+    wait_for_cluster_ok(server)
     return f"redis://127.0.0.1:{server.port}"
 
 

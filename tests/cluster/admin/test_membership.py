@@ -10,7 +10,7 @@ from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.testing import LocalNode
 
 from tests.cluster.cli.test_cli import run, succeed
-from tests.support.processes import Processes, wait_until
+from tests.support.processes import Processes, wait_for_cluster_ok
 
 LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function() return {1} end)"
 
@@ -27,7 +27,7 @@ def test_copying_functions_fails_if_the_source_does_not_show_them() -> None:
 def test_first_slots_bring_the_current_libraries(processes: Processes) -> None:
     member, new = (processes.node(cluster_enabled="yes") for _ in range(2))
     member.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    wait_until(lambda: b"cluster_state:ok" in member.call("CLUSTER", "INFO"), "it serves")
+    wait_for_cluster_ok(member)
     where = "--cluster", member.port
     member.call("FUNCTION", "LOAD", LIBRARY.format("changed", 1))
     member.call("FUNCTION", "LOAD", LIBRARY.format("deleted", 1))

@@ -22,7 +22,7 @@ from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 
-from tests.support.processes import Processes, free_port, wait_until
+from tests.support.processes import Processes, free_port, wait_for_cluster_ok
 
 ACCESS = Access()
 FIRST, SECOND = "{a}", "{b}"
@@ -185,7 +185,7 @@ def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
             link.call("SELECT", database)
             link.call(*write)
         take_backup([address], ACCESS, tmp_path / "backup", on_progress)
-    wait_until(lambda: b"cluster_state:ok" in redis.call("CLUSTER", "INFO"), "Redis serves its slots")
+    wait_for_cluster_ok(redis)
     redis.call("SET", "key", "untouched")
 
     with pytest.raises(OperatorError, match=reason):

@@ -20,7 +20,7 @@ from pyredis_cluster.backup.storage import is_backup, open_writer
 from pyredis_cluster.errors import OperatorError
 
 from tests.cluster.cli.test_cli import run, succeed
-from tests.support.processes import Processes, wait_until
+from tests.support.processes import Processes, wait_for_cluster_ok, wait_until
 
 
 @pytest.mark.parametrize("name", [".", "../volume", "../link"])
@@ -188,7 +188,7 @@ def test_backup_without_a_cluster_id_overwrites_only_its_own_source(
     for node in nodes:
         if is_cluster:
             node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-            wait_until(lambda node=node: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "it serves")
+            wait_for_cluster_ok(node)
         node.call("SET", "k", node.port)
     succeed("backup", tmp_path / "b", "--cluster", source.port)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -23,7 +22,7 @@ from pyredis_cluster.testing import LocalCluster
 
 from tests.cluster.backup.test_replicas import for_key
 from tests.node.modules.conftest import SAMPLE
-from tests.support.processes import Processes, wait_until
+from tests.support.processes import Processes, pass_second, wait_until
 from tests.support.value_types import CREATE, GROW
 
 from .support import LIBRARY, SOURCE_OPTIONS, command, contents, fill, ports_of
@@ -51,13 +50,6 @@ def replay(until_s: int | None, *directories: Path) -> dict[bytes, object]:
         snapshots = replay_directories(directories, until_s, (), DatabaseMap(), stack, print)
         groups = [group for snapshot in snapshots for chunk in snapshot.read() for group in chunk.groups]
     return {key: value for group in groups for _, key, value, _ in group.entries}
-
-
-def pass_second() -> int:
-    """Return the current second once it has ended."""
-    now_s = int(time.time())
-    wait_until(lambda: time.time() > now_s + 1.1, "the next second")
-    return now_s
 
 
 def pass_whole_second() -> int:

@@ -15,7 +15,7 @@ from pyredis_cluster.importer import live
 from pyredis_cluster.testing import LocalCluster
 
 from tests.cluster.cli.test_cli import run
-from tests.support.processes import Processes, ServerProcess, is_primary, wait_until
+from tests.support.processes import Processes, ServerProcess, is_primary, wait_for_cluster_ok, wait_until
 
 from .support import SOURCE_OPTIONS, command, contents, fill, is_importing, ports_of, start_redis_cluster, url, writing
 from .test_follow import StartImport, finish, follow
@@ -89,7 +89,7 @@ def test_writes_that_a_target_failover_loses_are_applied_again(
         primary.kill()
         replica.thaw()
         wait_until(lambda: replica.call("ROLE")[0] == b"master", "the replica is promoted")
-        wait_until(lambda: b"cluster_state:ok" in replica.call("CLUSTER", "INFO"), "it serves its slots")
+        wait_for_cluster_ok(replica)
         wait_until(lambda: replica.call("PTTL", "a") <= 0, "the original TTL elapses")
         assert replica.call("GET", "a") == b"0"
         assert "copying again" not in finish(importer, source, target)

@@ -11,7 +11,7 @@ from pyredis_cluster.client.protocol.errors import MovedError, ResponseError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, key_slot
 
-from tests.support.processes import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_for_cluster_ok, wait_until
 
 HALF = SLOT_COUNT // 2
 KEY = "{x}key"
@@ -26,7 +26,7 @@ def pair(module_processes: Processes) -> Iterator[list[ServerProcess]]:
     for node, first in zip(nodes, (0, HALF), strict=True):
         node.call("CLUSTER", "ADDSLOTSRANGE", first, first + HALF - 1)
     nodes[1].call("CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
-    wait_until(lambda: all(b"cluster_state:ok" in node.call("CLUSTER", "INFO") for node in nodes), "the cluster is ok")
+    wait_for_cluster_ok(*nodes)
     yield nodes
 
 

@@ -14,7 +14,14 @@ from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
-from tests.support.processes import START_TIMEOUT_S, Processes, ServerHandle, is_primary, wait_until
+from tests.support.processes import (
+    START_TIMEOUT_S,
+    Processes,
+    ServerHandle,
+    is_primary,
+    wait_for_cluster_ok,
+    wait_until,
+)
 from tests.support.simulated_processes import SimulatedProcesses, in_virtual_time
 
 pytestmark = pytest.mark.system
@@ -76,7 +83,7 @@ class Shard:
         leader = next(filter(is_primary, members))
         count = str(len(self.replicas))
         wait_until(lambda: replica_count(leader) == count, "the set has been chosen")
-        wait_until(lambda: b"cluster_state:ok" in leader.call("CLUSTER", "INFO"), "the cluster is up")
+        wait_for_cluster_ok(leader)
         return leader
 
     def heal(self) -> None:

@@ -8,7 +8,7 @@ from pyredis_cluster.admin.connections import Access, Address
 from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.errors import OperatorError
 
-from tests.support.processes import Processes, ServerProcess, wait_until
+from tests.support.processes import Processes, ServerProcess, wait_for_cluster_ok, wait_until
 
 
 def start(processes: Processes, unsharded: str) -> ServerProcess:
@@ -21,7 +21,7 @@ def read_setting(node: ServerProcess) -> str:
 
 def claim_all(node: ServerProcess, *, with_key: bool) -> None:
     node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "it serves")
+    wait_for_cluster_ok(node)
     if with_key:
         with redis.Redis("127.0.0.1", node.port, db=1) as client:
             client.set("k", "v")
@@ -35,7 +35,7 @@ def test_nodes_without_slots_adopt_the_value_of_an_owner_with_keys(
     claim_all(owner, with_key=True)
     claim_all(first, with_key=False)
     first.call("CLUSTER", "MEET", "127.0.0.1", second.port)
-    wait_until(lambda: b"cluster_state:ok" in second.call("CLUSTER", "INFO"), "they have met")
+    wait_for_cluster_ok(second)
     first.call("CLUSTER", "FLUSHSLOTS")
     wait_until(lambda: b"cluster_slots_assigned:0" in second.call("CLUSTER", "INFO"), "they have no slots")
     inviter, invited = (owner, first) if is_invited else (first, owner)
@@ -58,7 +58,7 @@ def test_keys_are_set_aside_if_both_sides_have_some(processes: Processes) -> Non
     for database, (node, key) in enumerate([(winner, "a"), (loser, "b")]):
         node.call("CONFIG", "SET", "cluster-require-full-coverage", "no", "cluster-allow-data-loss", "yes")
         node.call("CLUSTER", "ADDSLOTS", node.call("CLUSTER", "KEYSLOT", key))
-        wait_until(lambda node=node: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "it serves")
+        wait_for_cluster_ok(node)
         with redis.Redis("127.0.0.1", node.port, db=database) as client:
             client.set(key, "precious")
     winner.call("CLUSTER", "MEET", "127.0.0.1", loser.port)

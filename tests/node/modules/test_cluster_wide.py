@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import redis
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.testing import LocalCluster, LocalNode, Node
+from pyredis_cluster.testing import LocalCluster, LocalNode
 
-from tests.support.processes import wait_until
+from tests.support.processes import wait_for_cluster_ok, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -124,10 +124,6 @@ def test_commands_run_although_the_client_has_closed_its_side(cluster: LocalClus
         assert replies.read().split() == [b"+OK", b":30", b":30", b"+PONG"]
 
 
-def wait_until_serving(node: Node) -> None:
-    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), f"{node} serves")
-
-
 def test_metadata_of_another_cluster_is_dropped() -> None:
     options: dict[str, Any] = {"modules": [TALLY], "settings": {"cluster-secret": "s" * 40}}
     with LocalCluster(2, 0, **options) as cluster, LocalCluster(1, 0, **options) as other:
@@ -140,18 +136,18 @@ def test_metadata_of_another_cluster_is_dropped() -> None:
         node_id, address, *_ = stranger.call("CLUSTER", "NODES").split()
         home.call("CLUSTER", "MEET", "127.0.0.1", stranger.port, address.partition(b"@")[2].partition(b",")[0])
         wait_until(lambda: node_id in home.call("CLUSTER", "NODES"), "the handshake")
-        wait_until_serving(stranger)
+        wait_for_cluster_ok(stranger)
         assert stranger.call("TALLY.LIST") == [b"all"]
         home.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 1, 1, "NODE", node_id)
         wait_until(lambda: b"connected 1\n" in stranger.call("CLUSTER", "NODES"), "the migration")
         stranger.kill()
         stranger.restart()  # from its old file
-        wait_until_serving(stranger)
+        wait_for_cluster_ok(stranger)
         assert [node.call("TALLY.LIST") for node in (stranger, *cluster.nodes)] == [[b"all"]] * 3
 
         home.kill()
         home.restart()  # without a file
-        wait_until_serving(home)
+        wait_for_cluster_ok(home)
         assert home.call("TALLY.LIST") == [b"all"]
 
 
@@ -162,7 +158,7 @@ def test_home_that_was_flushed_does_not_take_another_shards_copy() -> None:
         other.call("CONFIG", "SET", "masteruser", "nobody", "masterauth", "wrong")  # It cannot offer its copy.
         home.kill()
         home.restart()
-        wait_until(lambda: "cluster_state:ok" in str(home.call("CLUSTER", "INFO")), "it has won an epoch")
+        wait_for_cluster_ok(home)
         home.call("FLUSHALL")
         other.call("CONFIG", "SET", "masteruser", "", "masterauth", "")
         assert [node.call("TALLY.LIST") for node in cluster.nodes] == [[], []]

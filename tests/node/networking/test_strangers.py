@@ -20,7 +20,7 @@ from pyredis_cluster.node.networking import low_priority
 from pyredis_cluster.node.server.base import LOGIN_GRACE_MS
 
 from tests.bench.inprocess import InProcessNode, in_process_node
-from tests.support.processes import Certificates, Processes, ServerHandle, free_port, wait_until
+from tests.support.processes import Certificates, Processes, ServerHandle, free_port, wait_for_cluster_ok, wait_until
 
 BUDGET_BYTES = 1 << 20
 FLOOD_BYTES = 8 << 20
@@ -226,7 +226,7 @@ def stalled_relay(processes: Processes) -> Iterator[tuple[ServerHandle, socket.s
     """A node, and a relay's client whose unread reply has filled all buffers between them."""
     node, port = processes.node(cluster_enabled="yes", cluster_secret="s" * 32), free_port()
     node.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "the node serves")
+    wait_for_cluster_ok(node)
     processes.node(gateway_port=str(port), gateway_nodes=f"127.0.0.1:{node.port}")
     sent_bytes = [0]
 

@@ -19,7 +19,15 @@ from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.host.clock import Clock
 from pyredis_cluster.node.networking.tls import Tls
 
-from tests.support.processes import Certificates, Processes, ServerProcess, free_port, list_arguments, wait_until
+from tests.support.processes import (
+    Certificates,
+    Processes,
+    ServerProcess,
+    free_port,
+    list_arguments,
+    wait_for_cluster_ok,
+    wait_until,
+)
 
 
 @pytest.mark.parametrize("store", [{}, {"ssl_ca_path": "/etc/ssl/certs/"}])
@@ -49,7 +57,7 @@ def start_pair(processes: Processes, certificates: Certificates, hostname: str) 
     primary, replica = (processes.node(**certificates.directives(**options)) for _ in range(2))
     primary.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     replica.call("CLUSTER", "MEET", "127.0.0.1", read_tls_port(primary))
-    wait_until(lambda: b"cluster_state:ok" in replica.call("CLUSTER", "INFO"), "the cluster is up")
+    wait_for_cluster_ok(replica)
     replica.call("CLUSTER", "REPLICATE", primary.call("CLUSTER", "MYID"))
     return [primary, replica]
 

@@ -9,7 +9,7 @@ import redis
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.node.cluster.gateway.protocol import Frame, FrameParser, control
 
-from tests.support.processes import Certificates, Processes, free_port, wait_until
+from tests.support.processes import Certificates, Processes, free_port, wait_for_cluster_ok
 
 from .support import CLOSED, Deployment, codes
 
@@ -103,7 +103,7 @@ def test_client_never_runs_as_the_user_of_the_nodes_certificate(
     far.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     near.call("CLUSTER", "MEET", "127.0.0.1", directives["tls_port"])
     for node in (near, far):
-        wait_until(lambda node=node: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "the cluster is up")
+        wait_for_cluster_ok(node)
         node.call("ACL", "SETUSER", "server", "on", *node_rules.split())
         node.call("ACL", "SETUSER", "client", "on", "~own", "+set", "+select", "+acl|whoami")
     for each in (port, relay_port):

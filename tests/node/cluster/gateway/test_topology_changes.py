@@ -10,7 +10,7 @@ import redis
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.model.slots import pinned_slot_of
 
-from tests.support.processes import Processes, free_port, wait_until
+from tests.support.processes import Processes, free_port, wait_for_cluster_ok, wait_until
 
 from .support import CLOSED, Deployment, codes, wait_until_blocked
 
@@ -195,7 +195,7 @@ def test_scans_miss_nothing_on_a_node_with_another_hash_seed(gateway: Deployment
     )
     target.call("CLUSTER", "MEET", "127.0.0.1", gateway.far.port)
     target_id = target.call("CLUSTER", "MYID")
-    wait_until(lambda: b"cluster_state:ok" in target.call("CLUSTER", "INFO"), "the node has joined")
+    wait_for_cluster_ok(target)
     wait_until(lambda: target_id in gateway.far.call("CLUSTER", "NODES"), "the source knows the node")
     names = {b"{a}%d" % number: 1 for number in range(5000)}
     with redis.Redis(port=gateway.port, db=2) as client:

@@ -12,7 +12,14 @@ import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.transport.connection import Connection
 
-from tests.support.processes import START_TIMEOUT_S, Processes, ServerProcess, free_port, wait_until
+from tests.support.processes import (
+    START_TIMEOUT_S,
+    Processes,
+    ServerProcess,
+    free_port,
+    wait_for_cluster_ok,
+    wait_until,
+)
 
 pytestmark = pytest.mark.system
 
@@ -156,7 +163,7 @@ def test_gateway_clients_leave_no_garbage(processes: Processes) -> None:
     node = processes.node(enable_debug_command="yes", cluster_enabled="yes", gateway_port=str(port))
     owner.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     owner.call("CLUSTER", "MEET", "127.0.0.1", node.port)
-    wait_until(lambda: b"cluster_state:ok" in node.call("CLUSTER", "INFO"), "it has joined")
+    wait_for_cluster_ok(node)
     for rounds in (ROUNDS_WARM_UP, 5 * ROUNDS):
         garbage(node)
         for _ in range(rounds):
