@@ -18,6 +18,7 @@ from .catalog import NODE_LOGIN, change_catalog, read_catalog, read_status
 from .connections import AdminConnection, in_parallel
 from .durability import SYNC_SETTINGS, allowing_data_loss, unsafe_in_sync_mode
 from .evictions import hold_eviction
+from .libraries import copy_functions
 from .losses import Loss, Risk, require_allowed
 from .placement import Location, place_replica
 from .plan import Address
@@ -161,22 +162,6 @@ def _require_enough_databases(member: AdminConnection, new_node: AdminConnection
     needed, found = (int(each.get(name, 1)) for each in _compare_settings(member, new_node, [name]))
     if found < needed:
         raise PlanError(f"{new_node.address} has {counted(found, 'database')}. Set `cluster-databases {needed}`.")
-
-
-def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:
-    """Replace the function libraries of a primary that has no slots with the cluster's.
-
-    Raises:
-        NodeRefused: If `source` does not show its libraries, as while it is recovering.
-    """
-    try:
-        payload = source.call("FUNCTION", "DUMP")
-    except NodeRefused as error:
-        if UNKNOWN_COMMAND not in error.message:  # Redis 6 has no functions.
-            raise
-        return
-    if new_node.call("FUNCTION", "DUMP") != payload:
-        new_node.call("FUNCTION", "RESTORE", payload, "FLUSH")
 
 
 def choose_primary(topology: Topology, location: Location) -> Member:

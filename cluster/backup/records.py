@@ -12,6 +12,8 @@ from typing import IO, NamedTuple, TypeVar
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, pinned_slot_of
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
+from pyredis_cluster.node.protocol.errors import CommandError
+from pyredis_cluster.node.scripting.functions import parse_shebang
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 from pyredis_cluster.node.storage.keyspace import metadata
@@ -103,7 +105,6 @@ class Chunk:
     """What `size_bytes` of a file contain."""
 
     size_bytes: int
-    functions: Sequence[bytes]
     groups: Sequence[KeyGroup]
 
     @property
@@ -123,6 +124,7 @@ class Snapshot:
         is_from_cluster: Whether the source is known to be a cluster.
         addresses: The addresses of the source's nodes, if they are known.
         aux: The file's AUX fields, once it has been read.
+        libraries: The code of each function library by name, once the file has been read.
         unowned: The number of keys that were left out in the last pass.
         has_foreign_metadata: Whether a C module saved data outside of keys, once the file has been read.
     """
@@ -135,6 +137,7 @@ class Snapshot:
     is_from_cluster: bool = False
     addresses: Collection[str] = ()
     aux: Mapping[bytes, bytes] = field(default_factory=dict)
+    libraries: Mapping[bytes, bytes] = field(default_factory=dict)
     unowned: int = 0
     has_foreign_metadata: bool = False
     _is_owned: bytes | None = field(default=None, init=False)
@@ -151,7 +154,6 @@ class Snapshot:
         is_first = True
         while not reader.finished:
             data = self.file.read(_READ_BYTES)
-            functions_seen = len(reader.functions)
             try:
                 if not data:
                     reader.close()
@@ -167,7 +169,11 @@ class Snapshot:
             if part is not None:
                 groups += self._group([part], is_first=is_first, is_last=False)
                 is_first = False
-            yield Chunk(len(data), reader.functions[functions_seen:], groups)
+            yield Chunk(len(data), groups)
+        try:
+            self.libraries = {parse_shebang(code)[0]: code for code in reader.functions}
+        except CommandError as error:
+            raise OperatorError(f"{self.name} has an invalid function library: {error}") from error
         self.has_foreign_metadata = reader.module_aux_skipped > 0
         if reader.leftover or self.file.read(1):
             raise OperatorError(

@@ -108,15 +108,13 @@ def _find_obstacle(primary: Member, replicas: Sequence[Member]) -> str:
 
 def _hash_items(snapshot: Snapshot, now_ms: int) -> Iterator[tuple[_Item, int]]:
     """Yield each item with a hash of its name and contents, which is valid only in this process."""
-    functions: list[bytes] = []
     for chunk in snapshot.read(in_parts=False):
-        functions += chunk.functions
         for database, key, value, expiry_ms in (entry for group in chunk.groups for entry in group.entries):
             if not has_expired(value, expiry_ms, now_ms):
                 # A tuple's hash is too weak to be combined with others. That of a string is SipHash.
                 contents = hash(value) if type(value) is bytes else (name_type(value), contents_of(value, now_ms))
                 yield _Item("key", database, key), hash(repr((database, key, expiry_ms, contents)))
-    yield _Item("the set of function libraries"), hash(repr(sorted(functions)))
+    yield _Item("the set of function libraries"), hash(repr(sorted(snapshot.libraries.values())))
     for database, metadata in snapshot.read_metadata().items():
         for module, entries in metadata.entries.items():
             for name, data in entries.items():

@@ -23,7 +23,7 @@ from pyredis_cluster.node.persistence.rdb.writer import (
     DATASET_BYTES_AUX,
 )
 from pyredis_cluster.node.protocol.errors import as_text
-from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump, parse_shebang
+from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
@@ -31,6 +31,7 @@ from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import MIN_REPLICAS, REPLICA_MINIMUMS, describe_replica_shortage
 from ..admin.evictions import hold_eviction, list_setting_losses, require_no_evictions
+from ..admin.libraries import list_libraries
 from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.topology import Member
@@ -162,12 +163,13 @@ def load_snapshots(
     settings: Mapping[str, str] = {},
     allowed: Collection[Risk] = (),
 ) -> list[str]:
-    """Load the keys, functions and module metadata of RDB files, and return warnings about what was left out.
+    """Load the keys, functions and module metadata of RDB files, and return warnings about what was lost.
 
     Raises:
-        OperatorError: Before any write, if a file is invalid, the target has keys and `replace` is false, linked keys
-            would be in different slots, or a primary rejects a database or value format or lacks the memory. Later, if
-            a node fails, runs out of memory or evicts keys; the keys written until then stay.
+        OperatorError: Before any write, if a file is invalid, the target has keys or another version of a library and
+            `replace` is false, linked keys would be in different slots, or a primary rejects a database or value format
+            or lacks the memory. Later, if a node fails, runs out of memory or evicts keys; the keys written until then
+            stay.
         LossRefused: Before any write, if keys could be evicted, or overwritten with those of another cluster. Also if
             `settings`, which the caller applies, would lose something.
     """
@@ -178,13 +180,18 @@ def load_snapshots(
         check_replicas(layout)
         needed = sum(in_parallel(lambda snapshot: _validate(snapshot, layout), snapshots), Counter[str]())
         check_memory(layout, needed)
+        libraries = {name: code for snapshot in snapshots for name, code in snapshot.libraries.items()}
+        warnings = [*_check_libraries(libraries, snapshots, layout, replace=replace)]
         require_allowed([*_list_overwrite_losses(snapshots, layout), *_list_displaced_keys(layout, needed)], allowed)
         if settings:
             _check_replica_minimums(layout, settings)
             require_allowed(list_setting_losses(layout.topology, settings), allowed)
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
-        warnings = _restore_metadata(snapshots, layout.shards[0], replace=replace)
+        warnings += _restore_metadata(snapshots, layout.shards[0], replace=replace)
+        for primary in layout.primaries if libraries else ():
+            # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their names collide.
+            primary.connection.call("FUNCTION", "RESTORE", encode_dump(libraries.values()), "REPLACE")
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
     if Risk.EVICTION not in allowed:
         require_no_evictions(layout.primaries)
@@ -193,6 +200,25 @@ def load_snapshots(
         for snapshot in snapshots
         if snapshot.has_foreign_metadata
     ]
+
+
+def _check_libraries(
+    libraries: Mapping[bytes, bytes], snapshots: Sequence[Snapshot], layout: Layout, *, replace: bool
+) -> Iterator[str]:
+    """Yield a warning for each version of a library that gives way to the one in `libraries`.
+
+    Raises:
+        OperatorError: If that version is the target's, and `replace` is false.
+    """
+    present = [list_libraries(primary.connection) for primary in layout.primaries] if libraries else []
+    for name, code in libraries.items():
+        label = f"the function library '{as_text(name)}'"
+        if any(each.get(name, code) != code for each in present):
+            if not replace:
+                raise OperatorError(f"the cluster has another version of {label}. Use --replace to overwrite it.")
+            yield f"The cluster's version of {label} was overwritten."
+        if others := [each.name for each in snapshots if each.libraries.get(name, code) != code]:
+            yield f"The shards had different versions of {label}. Left out: the version in {', '.join(others)}."
 
 
 def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace: bool) -> list[str]:
@@ -321,10 +347,10 @@ def _validate(snapshot: Snapshot, layout: Layout) -> Counter[str]:
     """Try one value of each format on every primary and database that will receive it, and estimate the memory."""
     survey = KeySurvey(snapshot, layout)
     for chunk in snapshot.read():
-        if any(parse_shebang(code)[0] == IMPORT_LIBRARY for code in chunk.functions):
-            raise OperatorError(f"{snapshot.name} was saved during an import, so it is incomplete.")
         for group in chunk.groups:
             survey.add(group)
+    if IMPORT_LIBRARY in snapshot.libraries:
+        raise OperatorError(f"{snapshot.name} was saved during an import, so it is incomplete.")
     with ExitStack() as stack:
         connections = layout.open_connections(stack)
         for (owner, database, _), (key, value) in survey.samples.items():
@@ -401,12 +427,7 @@ def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) ->
     with ExitStack() as stack:
         connections = layout.open_connections(stack)
         writers = {primary.node_id: _Writer(primary, connections[primary.node_id]) for primary in layout.primaries}
-        libraries: dict[bytes, bytes] = {}
         for chunk in snapshot.read():
-            libraries |= {parse_shebang(code)[0]: code for code in chunk.functions}
-            for writer in writers.values() if chunk.functions else ():
-                # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their names collide.
-                writer.call("FUNCTION", "RESTORE", encode_dump(libraries.values()), "REPLACE")
             for group in chunk.groups:
                 for owner, share in group.split(layout.owners, layout.unsharded).items():
                     writers[owner].send(share)

@@ -11,7 +11,7 @@ from typing import Any
 
 from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE, SELECT_IN_CLUSTER
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX, parse_shebang
+from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
 from pyredis_cluster.node.storage.types.payload import load_value
 
@@ -83,9 +83,7 @@ class Comparison:
     def with_snapshot(self, snapshot: Snapshot) -> Iterator[Difference]:
         """Compare with an RDB file. This keeps the names of its keys in memory."""
         seen: dict[int, set[bytes]] = defaultdict(set)
-        codes: list[bytes] = []
         for chunk in snapshot.read(in_parts=False):
-            codes += chunk.functions
             for database, entries, *_ in chunk.groups:
                 dumps = {key: Dump(to_payload(value), expiry_ms) for _, key, value, expiry_ms in entries}
                 seen[database].update(dumps)
@@ -94,7 +92,7 @@ class Comparison:
         for database, keys in self._scan_target():
             extra = [key for key in keys if key not in seen[database]]
             yield from self._compare(database, extra, [None] * len(extra))
-        yield from self._compare_libraries({parse_shebang(code)[0]: code for code in codes})
+        yield from self._compare_libraries(snapshot.libraries)
 
     def _scan_target(self) -> Iterator[tuple[int, list[bytes]]]:
         is_importing = any(primary.is_importing for primary in self._target.primaries)

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 
 from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump
 
-from ..admin.connections import AdminConnection, in_parallel
+from ..admin.connections import in_parallel
+from ..admin.libraries import list_libraries
 from ..admin.topology import Member
 from ..backup.layout import Layout
 from ..errors import ClusterUnready
@@ -40,19 +41,14 @@ class Marker:
         ) % (IMPORT_LIBRARY, self.run, self.options.encode(), IMPORT_LIBRARY)
 
 
-def _list_libraries(connection: AdminConnection) -> dict[bytes, bytes]:
-    listed = (dict(zip(each[::2], each[1::2], strict=True)) for each in connection.call("FUNCTION", "LIST", "WITHCODE"))
-    return {fields[b"library_name"]: fields[b"library_code"] for fields in listed}
-
-
 def read_marker(primary: Member) -> Marker | None:
-    found = re.search(rb"-- run (\d+), options: (.*)", _list_libraries(primary.connection).get(IMPORT_LIBRARY, b""))
+    found = re.search(rb"-- run (\d+), options: (.*)", list_libraries(primary.connection).get(IMPORT_LIBRARY, b""))
     return None if found is None else Marker(int(found[1]), found[2].decode())
 
 
 def read_libraries(primary: Member) -> dict[bytes, bytes]:
     """Return the code of each library apart from the marker, by name."""
-    return {name: code for name, code in _list_libraries(primary.connection).items() if name != IMPORT_LIBRARY}
+    return {name: code for name, code in list_libraries(primary.connection).items() if name != IMPORT_LIBRARY}
 
 
 def merge_libraries(source: Layout) -> dict[bytes, bytes]:

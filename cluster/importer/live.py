@@ -180,7 +180,7 @@ class LiveImport:
             self._marker = Marker(max(marker.run for marker in markers) + 1, self._marker.options)
             return
         wanted = merge_libraries(source)
-        if any(primary.key_count or read_libraries(primary).keys() - wanted.keys() for primary in target.primaries):
+        if any(primary.key_count or read_libraries(primary).items() - wanted.items() for primary in target.primaries):
             raise OperatorError(
                 "the cluster has keys or functions, and importing a server needs an empty one. "
                 "Delete them with FLUSHALL and FUNCTION FLUSH."

@@ -15,7 +15,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access
 from ..admin.evictions import hold_eviction, require_no_evictions
-from ..admin.membership import copy_functions
+from ..admin.libraries import copy_functions
 from ..admin.plan import Address, Move
 from ..admin.topology import ClusterIdentity, Member, Topology, read_member, read_topology
 from ..admin.waiting import describe_disagreement, wait_for

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from pyredis_cluster.admin.connections import Access, AdminConnection
-from pyredis_cluster.admin.membership import copy_functions
+from pyredis_cluster.admin.libraries import copy_functions
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.testing import LocalNode

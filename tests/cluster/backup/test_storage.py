@@ -20,7 +20,7 @@ from pyredis_cluster.backup.storage import is_backup, open_writer
 from pyredis_cluster.errors import OperatorError
 
 from tests.cluster.cli.test_cli import run, succeed
-from tests.support.processes import Processes, wait_for_cluster_ok, wait_until
+from tests.support.processes import Processes, ServerHandle, wait_for_cluster_ok, wait_until
 
 
 @pytest.mark.parametrize("name", [".", "../volume", "../link"])
@@ -210,3 +210,41 @@ def test_restore_does_not_choose_an_emptied_backup(processes: Processes, tmp_pat
     assert refused.exit_code == 1 and "1Z" in refused.output
     assert "0 keys" in succeed("restore", root, "--cluster", node.port, "--allow-data-loss")
     assert "1 key" in succeed("restore", root / "1Z", "--cluster", node.port)
+
+
+def load_library(node: ServerHandle, version: int) -> None:
+    code = f"#!lua name=lib\nredis.register_function('f', function() return {version} end)"
+    node.call("FUNCTION", "LOAD", "REPLACE", code)
+
+
+@pytest.mark.parametrize("source", ["backup", "file", "server"])
+def test_other_version_of_a_library_is_overwritten_only_with_replace(
+    processes: Processes, tmp_path: Path, source: str
+) -> None:
+    old, new = processes.node(), processes.node(cluster_enabled="yes")
+    succeed("create", f"127.0.0.1:{new.port}", "--replicas", 0)
+    load_library(old, 1)
+    succeed("backup", tmp_path / "b", "--cluster", old.port)
+    command = {
+        "backup": ("restore", tmp_path / "b"),
+        "file": ("import", tmp_path / "b/shard-0.rdb"),
+        "server": ("import", f"redis://127.0.0.1:{old.port}"),
+    }[source] + ("--cluster", new.port)
+    load_library(new, 2)
+    refused = run(*command)
+    assert refused.exit_code == 1 and "function" in refused.output
+    assert new.call("FCALL", "f", 0) == 2
+    if source != "server":
+        assert "'lib' was overwritten" in succeed(*command, "--replace")
+        assert new.call("FCALL", "f", 0) == 1
+        assert "'lib'" not in succeed(*command)
+
+
+def test_shards_with_different_versions_of_a_library_are_reported(processes: Processes, tmp_path: Path) -> None:
+    shards, target = [processes.node(cluster_enabled="yes") for _ in range(2)], processes.node()
+    succeed("create", *(f"127.0.0.1:{node.port}" for node in shards), "--replicas", 0)
+    for node in shards:
+        load_library(node, node.port)
+    succeed("backup", tmp_path / "b", "--cluster", shards[0].port)
+    assert "shard-0.rdb" in succeed("restore", tmp_path / "b", "--cluster", target.port).partition("Left out")[2]
+    assert target.call("FCALL", "f", 0) == shards[1].port
