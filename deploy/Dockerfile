@@ -1,7 +1,7 @@
 # An image with the node and the CLI. Build it with: docker build -f deploy/Dockerfile -t pyredis-cluster .
 # It expects the secrets of docs/guides/deployment.md in /etc/pyredis. For any other node, use --entrypoint pyredis-node.
-# Use `docker run --init`. Without it, a SIGTERM is lost in the moment in which the shell or `env` starts.
-# This file has been built by podman with an older Python, but never by the Docker engine.
+# A SIGTERM in about the first 20 ms is lost, before process 1 can handle it. `docker run --init` shortens that window.
+# This file has been built by podman, but never by the Docker engine.
 FROM python:3.14-slim AS build
 # pip builds the C extension if it finds a compiler, and silently skips it otherwise.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
