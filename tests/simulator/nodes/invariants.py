@@ -52,8 +52,10 @@ class ElectionAudit:
         node = next(each for each in self._world.nodes if each.machine.ip == source[0])
         if not node.is_ready:
             return
-        self._check_writer(node)
-        if (kind := read_kind(data)) not in _BALLOT_KINDS:
+        # The heartbeat thread sends BUSY at any time, even while the event loop is halfway through a promotion.
+        if (kind := read_kind(data)) != Kind.BUSY:
+            self._check_writer(node)
+        if kind not in _BALLOT_KINDS:
             return
         is_sync = self._world.settings.is_sync  # Only that mode needs durable promises, and a change of it voids them.
         match kind, decode(data, node.data.bus_secret.keyring).body:
