@@ -212,7 +212,8 @@ class ClusterRules(Rules):
             if report and report.can_lead and not has_failed:
                 yield Claim(copy, report.candidates, LATEST)
             is_unheard = known.copy_at_ms < failed_at_ms and known.primary_id == old.data.cluster.my_id
-            if is_unheard and not known.failed and core.now_ms < failed_at_ms + REPORT_WAIT_MS:
+            # "No replica waits for one that has `replica-priority 0` or `cluster-replica-no-failover`".
+            if is_unheard and known.electable and not known.failed and core.now_ms < failed_at_ms + REPORT_WAIT_MS:
                 yield Claim(copy, copy.list_known(), ASKS)
             if report and report.copy is old and report.is_stopping and old.is_persistent:
                 yield Claim.for_all_of(copy, FINAL)
