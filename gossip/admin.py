@@ -80,8 +80,8 @@ def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
     core.membership.forget(node)
 
 
-def require_unneeded(core: ClusterCore, node_id: str, now_ms: float) -> None:
-    """Check that the cluster can spare a working member. Unlike in Redis, one FORGET removes it everywhere.
+def require_unneeded(core: ClusterCore, node_id: str, now_ms: float, *, allows_majority_loss: bool) -> None:
+    """Check that the cluster can spare a member. Unlike in Redis, one FORGET removes it everywhere.
 
     Raises:
         AnswerPending: Because the member may have just stopped, given its last slots away or been removed.
@@ -90,21 +90,24 @@ def require_unneeded(core: ClusterCore, node_id: str, now_ms: float) -> None:
     node = core.nodes.get(node_id)
     if node is None or node in (core.myself, core.my_primary()) or core.config.allow_data_loss:
         return
-    if not (node.failed or node.suspected) and (reason := _describe_need(core, node)):
+    if not node.failed and (reason := _describe_need(core, node, allows_majority_loss=allows_majority_loss)):
         raise AnswerPending(
             f"FORGET would remove node {node.id} from the whole cluster, but {reason}, "
             "or use CONFIG SET cluster-allow-data-loss yes"
         )
 
 
-def _describe_need(core: ClusterCore, node: ClusterNode) -> str:
+def _describe_need(core: ClusterCore, node: ClusterNode, *, allows_majority_loss: bool) -> str:
+    # A suspicion says nothing about an owner, because this node may be the one that is cut off.
     if node.owned:  # In sync mode, `forget` rejects every owner.
-        return "" if core.durability.is_sync else "it is serving slots. Move its slots first"
+        return "" if core.durability.is_sync else "it owns slots and is not marked FAIL. Move its slots first"
+    if node.suspected:
+        return ""
     # The catalog catches up with removals only through a majority of the members from before them.
     voters, majority = core.view.voters(), core.view.majority()
     working = [each for each in voters if not (each.failed or each.suspected)]
-    has_spare_vote = len(working) > majority and core.catalog.has_caught_up
-    if node in working and majority <= len(working) < len(voters) and not has_spare_vote:
+    can_spare_vote = allows_majority_loss or (len(working) > majority and core.catalog.has_caught_up)
+    if node in working and majority <= len(working) < len(voters) and not can_spare_vote:
         return "the majority needs its vote. Start or remove the failed nodes first"
     # An operator who wants to detach an empty node may make it forget all of its peers.
     primary = core.nodes.get(node.primary_id)

@@ -60,11 +60,11 @@ def unsafe_in_sync_mode(reason: str) -> Loss:
 
 
 @contextmanager
-def allowing_data_loss(members: Iterable[Member], *, in_any_mode: bool = False) -> Iterator[None]:
-    """Set `cluster-allow-data-loss` for the duration of a block, by default only in sync mode."""
+def allowing_data_loss(members: Iterable[Member]) -> Iterator[None]:
+    """Set `cluster-allow-data-loss` for the duration of a block, on the members that are in sync mode."""
     with ExitStack() as stack:
         for member in members:
-            if (member.is_sync or in_any_mode) and not member.allows_data_loss:
+            if member.is_sync and not member.allows_data_loss:
                 stack.callback(_forbid_data_loss, member.connection)
                 member.connection.call("CONFIG", "SET", ALLOW_DATA_LOSS, "yes")
         yield

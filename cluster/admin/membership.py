@@ -201,11 +201,10 @@ def forget_node(
     recipients = [other for other in others if node_id in other.views]
     if all(other.is_pyredis for other in recipients):  # Redis before 7.2 does not gossip a removal.
         recipients = sorted(recipients, key=_rank_recipient)[:1]
-    gives_up_majority = Risk.MAJORITY in allowed and all(other.is_pyredis for other in recipients)
-    overridden = recipients if Risk.DATA in allowed or gives_up_majority else ()
-    with allowing_data_loss(overridden, in_any_mode=gives_up_majority):
+    with allowing_data_loss(recipients if Risk.DATA in allowed else ()):
         for other in recipients:
-            other.connection.call("CLUSTER", "FORGET", node_id)
+            options = ["ALLOW-MAJORITY-LOSS"] if Risk.MAJORITY in allowed and other.is_pyredis else []
+            other.connection.call("CLUSTER", "FORGET", node_id, *options)
     if (member := topology.members.get(node_id)) and not will_stop:
         _reset_removed(member, others, will_rejoin=will_rejoin)
 

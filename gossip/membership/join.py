@@ -292,10 +292,9 @@ class Membership:
     # FORGET
 
     def forget(self, node: ClusterNode) -> None:
-        """Remove `node` from the cluster until it is invited again."""
-        # Without a quorum, the operator is giving up the other side, whatever that side elects.
-        is_conditional = not node.owned and not self._health.is_isolated
-        self._removals.set_removed(node.id, is_removed=True, void_from=node.record.version + 1 if is_conditional else 0)
+        """Remove `node` from the cluster until it is invited again, or turns out to own slots in a later record."""
+        void_from = 0 if self._config.allow_data_loss else node.record.version + 1
+        self._removals.set_removed(node.id, is_removed=True, void_from=void_from)
         self._drop_removed()
 
     def on_removal(self, entry: Removal, digest_before: int, sender: ClusterNode) -> None:
@@ -315,7 +314,7 @@ class Membership:
         self._removals.clear()
 
     def _drop_removed(self) -> None:
-        """Drop the members that have been removed, or revoke the removal of one that has taken over slots since.
+        """Drop the members that have been removed, or revoke the removal of one that owns slots in a later record.
 
         A replica needs its primary's record to take over or to find the successor. Its digest then differs from the
         others', so a later sync completes the removal.
@@ -327,7 +326,7 @@ class Membership:
             # 3. A returns. If the removal counted, the slots would go back to A, which lacks B's writes.
             if node.owned and 0 < self._removals.entries[node.id].void_from <= node.record.version:
                 self._removals.set_removed(node.id, is_removed=False)
-                self._outbox.log("warning", f"Node {node.label} has taken over slots, so its removal is revoked.")
+                self._outbox.log("warning", f"Node {node.label} owns slots, so its removal is revoked.")
                 continue
             if node is self._view.my_primary():
                 continue

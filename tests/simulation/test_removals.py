@@ -106,6 +106,26 @@ def test_members_agree_on_a_removal_that_races_with_a_promotion(seeds: int) -> N
         assert all(node.live_core().health.ok for node in members), seed
 
 
+@pytest.mark.parametrize("away_ms", [3000, 60_000])
+@pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.parametrize("author_role", ["primary", "replica"])
+def test_removal_by_a_member_that_is_cut_off_spares_the_elected_primary(
+    author_role: str, size: int, away_ms: int
+) -> None:
+    simulation = created(0, size, size - 1, replica_no_failover=True)
+    [primary] = primaries(simulation)
+    promoted, other, *_ = (node for node in simulation.nodes if node is not primary)
+    author = primary if author_role == "primary" else other
+    simulation.cut([author], simulation.nodes, 5000 + away_ms)
+    simulation.cut(simulation.nodes, [author], 5000 + away_ms)
+    simulation.run(5000)
+    forget(author, promoted)
+    force_failover(promoted)
+    simulation.run(away_ms + 10_000)
+    expect_members(simulation, simulation.nodes)
+    assert promoted.served
+
+
 def test_majority_that_was_given_up_stays_removed_whatever_it_elects() -> None:
     simulation, _, (promoted, shared, _) = create(0)
     primary_ids = {node.live_core().myself.primary_id for node in (promoted, shared)}
@@ -114,6 +134,7 @@ def test_majority_that_was_given_up_stays_removed_whatever_it_elects() -> None:
     simulation.cut(minority, [*given_up, shared], 60_000)
     simulation.cut([*given_up, shared], minority, 60_000)
     simulation.run(5000)
+    minority[0].live_core().config.allow_data_loss = True
     for node in given_up:
         forget(minority[0], node)
     force_failover(promoted)

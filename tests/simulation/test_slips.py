@@ -75,6 +75,41 @@ def test_del_node_keeps_the_majority(world: World) -> None:
         forget_node(topology, running.core.myself.id, allowed={Risk.MAJORITY})
 
 
+@pytest.mark.parametrize("is_sync", [False, True])
+@in_two_shards
+def test_majority_flag_does_not_remove_a_promoted_replica(world: World, is_sync: bool) -> None:
+    (other, _), (_, replica) = sorted(world.list_shards(), key=lambda shard: shard[0].core.myself.id)
+    call = AdminConnection.call
+
+    def call_late(connection: AdminConnection, *args: object, **options: object) -> object:
+        if args[:2] != ("CLUSTER", "FORGET"):
+            return call(connection, *args, **options)
+        replica.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: other.core.nodes[replica.core.myself.id].owned)
+        with pytest.raises(NodeRefused, match=r"slots|only copy") as refusal:
+            call(connection, *args, **options)
+        raise refusal.value
+
+    with read_topology([other.address], world.access) as topology, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AdminConnection, "call", call_late)
+        with pytest.raises(NodeRefused):
+            forget_node(topology, replica.core.myself.id, allowed={Risk.MAJORITY})
+
+
+@in_two_shards
+def test_node_in_a_minority_forgets_an_owner_only_if_data_loss_is_allowed(world: World) -> None:
+    (alone, _), (owner, _) = world.list_shards()
+    owner_id = owner.core.myself.id
+    for node in world.nodes:
+        if node is not alone:
+            node.machine.cut_power()
+    wait_for(world, lambda: alone.core.health.is_isolated)
+    with pytest.raises(NodeRefused, match="owns slots"):
+        alone.call("CLUSTER", "FORGET", owner_id)
+    alone.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
+    alone.call("CLUSTER", "FORGET", owner_id)
+
+
 @simulated(topology="cluster", shards=1, replicas=4)
 def test_two_removals_at_once_keep_the_majority(world: World) -> None:
     primary, _, *running, stopped = world.nodes

@@ -90,22 +90,24 @@ def meet(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@node_command("cluster|forget", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)
+@node_command("cluster|forget", arity=-3, flags=ADMIN, since="3.0.0", group=GROUP)
 def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER FORGET node-id -> OK
+    """CLUSTER FORGET node-id [ALLOW-MAJORITY-LOSS] -> OK
 
     Removes a node from the cluster, until CLUSTER MEET adds it again. A running primary is not removed while it has
-    slots, or outside MULTI, while it has keys.
+    slots, or outside MULTI, while it has keys. ALLOW-MAJORITY-LOSS removes a node whose vote the majority needs.
 
     Complexity: O(1)
     """
     cluster = server.cluster
-    node_id = as_text(args[2])
+    node_id, options = as_text(args[2]), [each.lower() for each in args[3:]]
+    if options not in ([], [b"allow-majority-loss"]):
+        raise CommandError("wrong number of arguments for 'cluster|forget' command")  # Redis has no options.
     is_checked = not client.may_block
 
     def attempt() -> None:
         nonlocal is_checked
-        admin.require_unneeded(cluster.core, node_id, cluster.driver.now_ms())
+        admin.require_unneeded(cluster.core, node_id, cluster.driver.now_ms(), allows_majority_loss=bool(options))
         if not is_checked:
             admin.require_no_imported_keys(cluster.core, node_id, cluster.driver.now_ms())
             is_checked = True
