@@ -189,9 +189,7 @@ def load_snapshots(
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings += _restore_metadata(snapshots, layout.shards[0], replace=replace)
-        for primary in layout.primaries if libraries else ():
-            # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their names collide.
-            primary.connection.call("FUNCTION", "RESTORE", encode_dump(libraries.values()), "REPLACE")
+        _restore_libraries(libraries, layout)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
     if Risk.EVICTION not in allowed:
         require_no_evictions(layout.primaries)
@@ -221,6 +219,18 @@ def _check_libraries(
             yield f"The shards had different versions of {label}. Left out: the version in {', '.join(others)}."
 
 
+def _restore_libraries(libraries: Mapping[bytes, bytes], layout: Layout) -> None:
+    for primary in layout.primaries if libraries else ():
+        try:
+            # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their names collide.
+            primary.connection.call("FUNCTION", "RESTORE", encode_dump(libraries.values()), "REPLACE")
+        except NodeRefused as error:
+            raise OperatorError(
+                f"{primary.address} rejects the function libraries: {error.message}. No key was written, but indexes "
+                "and other primaries' libraries may have been. Correct that, and run the command again."
+            ) from error
+
+
 def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace: bool) -> list[str]:
     """Add the metadata of files that have been read, such as index definitions. Where they differ, the newest wins."""
     merged: defaultdict[int, Metadata] = defaultdict(Metadata)
@@ -234,12 +244,21 @@ def _restore_metadata(snapshots: Sequence[Snapshot], primary: Member, *, replace
             for module, entries in each.entries.items()
             for name in entries
         ]
+    warnings = []
     for database, each in merged.items():
         primary.connection.call("SELECT", database)
-        primary.connection.call(
-            "METADATA", "RESTORE", msgpack.packb(each.entries), *["REPLACE"] * replace, timeout_ms=CALL_TIMEOUT_MS
-        )
-    return []
+        command = "METADATA", "RESTORE", msgpack.packb(each.entries)
+        try:
+            primary.connection.call(*command, timeout_ms=CALL_TIMEOUT_MS)
+        except NodeRefused as error:
+            if error.code != "BUSYKEY":
+                raise
+            conflicts = error.message.removeprefix("BUSYKEY ")
+            if not replace:
+                raise OperatorError(f"database {database} has {conflicts}. Use --replace to overwrite it.") from None
+            primary.connection.call(*command, "REPLACE", timeout_ms=CALL_TIMEOUT_MS)
+            warnings.append(f"Database {database} had {conflicts}, which was overwritten.")
+    return warnings
 
 
 def check_replicas(layout: Layout) -> None:

@@ -187,9 +187,13 @@ def _copy_index(source: AdminConnection, target: AdminConnection, name: bytes) -
             target.call("FT.SYNUPDATE", name, group, *sorted(terms))
     if (aliases := _call_if_known(source, "FT.ALIASLIST", name)) is None:
         return "was recreated. The source cannot list its aliases, so add any with FT.ALIASADD."
+    moves = ""
+    for other in {*target.call("FT._LIST")} - {name} if aliases else ():
+        for alias in {*aliases} & {*target.call("FT.ALIASLIST", other)}:
+            moves += f". It took the alias {quote(alias).decode()} from {quote(other).decode()}"
     for alias in aliases:
         target.call("FT.ALIASUPDATE", alias, name)
-    return "was recreated"
+    return f"was recreated{moves}"
 
 
 def _read_synonyms(connection: AdminConnection, index: bytes) -> dict[bytes, set[bytes]]:

@@ -131,7 +131,7 @@ def _record_backup(target: Target, started_s: float) -> None:
 
 @click.command()
 @click.argument("path", metavar="DIRECTORY", type=location_value)
-@click.option("--replace", is_flag=True, help="Overwrite existing keys and function libraries. Others are kept.")
+@click.option("--replace", is_flag=True, help="Overwrite existing keys, libraries and indexes. Others are kept.")
 @click.option("--users", is_flag=True, help="Also replace the users and passwords with the backup's.")
 @click.option("--settings", is_flag=True, help="Also apply the backup's other settings.")
 @allow_options(Risk.DATA, Risk.EVICTION, Risk.REVOCATION)

@@ -123,7 +123,7 @@ def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snap
 @click.option(
     "--module", "modules", multiple=True, help="A module's file or import path that the AOFs need. Repeatable."
 )
-@click.option("--replace", is_flag=True, help="Let an RDB file or AOF overwrite keys and libraries. Others are kept.")
+@click.option("--replace", is_flag=True, help="Let an RDB file or AOF overwrite keys, libraries and indexes.")
 @click.option("--abandon", "abandons", is_flag=True, help="End an unfinished import, and keep the keys that it wrote.")
 @allow_options(Risk.DATA, Risk.EVICTION)
 @_source_options

@@ -72,10 +72,14 @@ def metadata_restore(server: DataNode, client: Client, args: list[bytes]) -> byt
 
     async def restore(context: Coordinator) -> replies.Status:
         context.check_prefix(b"", write=True)
-        for module, existing in () if may_replace else client.db.metadata.entries.items():
-            for name, value in changes.get(module, {}).items():
-                if existing.get(name, value) != value:
-                    raise CommandError(f"The module {module} already has a different '{as_text(name)}'", "BUSYKEY")
+        conflicts = [
+            f"'{as_text(name)}' of the module {module}"
+            for module, existing in client.db.metadata.entries.items()
+            for name, value in changes.get(module, {}).items()
+            if existing.get(name, value) != value
+        ]
+        if conflicts and not may_replace:
+            raise CommandError(f"another version of {', '.join(conflicts)}", "BUSYKEY")
         await context.apply_changes(changes)
         return replies.OK
 

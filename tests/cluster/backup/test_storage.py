@@ -248,3 +248,15 @@ def test_shards_with_different_versions_of_a_library_are_reported(processes: Pro
     succeed("backup", tmp_path / "b", "--cluster", shards[0].port)
     assert "shard-0.rdb" in succeed("restore", tmp_path / "b", "--cluster", target.port).partition("Left out")[2]
     assert target.call("FCALL", "f", 0) == shards[1].port
+
+
+def test_other_version_of_an_index_is_overwritten_only_with_replace(processes: Processes, tmp_path: Path) -> None:
+    node = processes.node()
+    node.call("FT.CREATE", "products", "SCHEMA", "color", "TAG")
+    succeed("backup", tmp_path / "b", "--cluster", node.port)
+    node.call("FT.ALTER", "products", "SCHEMA", "ADD", "price", "NUMERIC")
+    restore = "restore", tmp_path / "b", "--cluster", node.port
+    assert re.search(r"products.*--replace", run(*restore).output, re.DOTALL)
+    assert "price" in str(node.call("FT.INFO", "products"))
+    assert re.search(r"products.*overwritten", succeed(*restore, "--replace"), re.DOTALL)
+    assert "price" not in str(node.call("FT.INFO", "products"))

@@ -71,11 +71,13 @@ def test_indexes_are_recreated_or_reported(
     with Connection("127.0.0.1", source.port) as link:
         assert set(link.pipeline([line.split() for line in lines.split(",")])) == {b"OK"}
     importer.kill()
+    node.call("FT.ALIASUPDATE", "alias", "changed")
 
     output = command("import", target, url(source))
 
     for expected in ('"full" was recreated', '"late" was recreated', '"changed" differs', '"lost" was NOT recreated'):
         assert expected in output
+    assert 'It took the alias "alias" from "changed"' in output
     assert node.call("FT.SEARCH", "alias", "car", "NOCONTENT") == [1, b"a:1"]
     assert node.call("FT.INFO", "full")[:8] == source.call("FT.INFO", "full")[:8]
 
