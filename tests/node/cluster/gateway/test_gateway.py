@@ -283,7 +283,8 @@ def test_client_info_counts_local_and_forwarded_commands(gateway: Deployment) ->
 
 def test_pipeline_of_large_replies_stops_at_the_gateways_output_limit(gateway: Deployment) -> None:
     client = gateway.connect("SETRANGE a 100000 x")
-    gateway.connect("CONFIG SET client-output-buffer-limit 'normal 50mb 0 0'")
+    # With the same limit, the other node could reach it first, and close the gateway's connection instead.
+    gateway.near.call("CONFIG", "SET", "client-output-buffer-limit", "normal 50mb 0 0")
     client.send(*["MGET" + " a" * 10] * 200)
     name = "client_output_buffer_limit_disconnections"
     wait_until(lambda: info(gateway.near, "stats")[name] == "1", "the client, which does not read, is closed")
