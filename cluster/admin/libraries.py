@@ -1,8 +1,11 @@
-"""Read and copy the function libraries of primaries."""
+"""Read, load and copy the function libraries of primaries."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
+from pyredis_cluster.node.scripting.functions import encode_dump
 
 from ..errors import NodeRefused
 from .connections import AdminConnection
@@ -12,6 +15,12 @@ def list_libraries(connection: AdminConnection) -> dict[bytes, bytes]:
     """Return the code of each library by name."""
     listed = (dict(zip(each[::2], each[1::2], strict=True)) for each in connection.call("FUNCTION", "LIST", "WITHCODE"))
     return {fields[b"library_name"]: fields[b"library_code"] for fields in listed}
+
+
+def load_libraries(connection: AdminConnection, codes: Iterable[bytes]) -> None:
+    """Load libraries, and replace those of the same names. Raise NodeRefused if the node rejects one."""
+    # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their functions' names collide.
+    connection.call("FUNCTION", "RESTORE", encode_dump(codes), "REPLACE")
 
 
 def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:

@@ -23,7 +23,7 @@ from pyredis_cluster.node.persistence.rdb.writer import (
     DATASET_BYTES_AUX,
 )
 from pyredis_cluster.node.protocol.errors import as_text
-from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump
+from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
@@ -31,7 +31,7 @@ from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
 from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
 from ..admin.durability import MIN_REPLICAS, REPLICA_MINIMUMS, describe_replica_shortage
 from ..admin.evictions import hold_eviction, list_setting_losses, require_no_evictions
-from ..admin.libraries import list_libraries
+from ..admin.libraries import list_libraries, load_libraries
 from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.topology import Member
@@ -222,8 +222,7 @@ def _check_libraries(
 def _restore_libraries(libraries: Mapping[bytes, bytes], layout: Layout) -> None:
     for primary in layout.primaries if libraries else ():
         try:
-            # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their names collide.
-            primary.connection.call("FUNCTION", "RESTORE", encode_dump(libraries.values()), "REPLACE")
+            load_libraries(primary.connection, libraries.values())
         except NodeRefused as error:
             raise OperatorError(
                 f"{primary.address} rejects the function libraries: {error.message}. No key was written, but indexes "

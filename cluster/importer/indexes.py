@@ -177,7 +177,8 @@ def _copy_index(source: AdminConnection, target: AdminConnection, name: bytes) -
         command = definition.to_command(name)
     except (LookupError, ValueError, TypeError, AttributeError):
         raise OperatorError("the source's FT.INFO does not show its whole definition") from None
-    if name not in target.call("FT._LIST"):
+    indexes = {*target.call("FT._LIST")}
+    if name not in indexes:
         target.call(*command, timeout_ms=CALL_TIMEOUT_MS)
     elif not definition.is_met_by(Definition.from_info(target.call("FT.INFO", name))):
         return f"differs in the cluster, and was kept. The source has: {b' '.join(map(quote, command)).decode()}"
@@ -188,7 +189,7 @@ def _copy_index(source: AdminConnection, target: AdminConnection, name: bytes) -
     if (aliases := _call_if_known(source, "FT.ALIASLIST", name)) is None:
         return "was recreated. The source cannot list its aliases, so add any with FT.ALIASADD."
     moves = ""
-    for other in {*target.call("FT._LIST")} - {name} if aliases else ():
+    for other in indexes - {name} if aliases else ():
         for alias in {*aliases} & {*target.call("FT.ALIASLIST", other)}:
             moves += f". It took the alias {quote(alias).decode()} from {quote(other).decode()}"
     for alias in aliases:

@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY, encode_dump
+from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY
 
 from ..admin.connections import in_parallel
-from ..admin.libraries import list_libraries
+from ..admin.libraries import list_libraries, load_libraries
 from ..admin.topology import Member
 from ..backup.layout import Layout
 from ..errors import ClusterUnready
@@ -67,8 +67,8 @@ def copy_libraries(wanted: Mapping[bytes, bytes], target: Layout) -> None:
         present = read_libraries(primary)
         for name, _ in present.items() - wanted.items():
             primary.connection.call("FUNCTION", "DELETE", name)
-        if wanted.items() - present.items():  # Unlike FUNCTION LOAD, this keeps a library that fails.
-            primary.connection.call("FUNCTION", "RESTORE", encode_dump(wanted.values()), "REPLACE")
+        if wanted.items() - present.items():
+            load_libraries(primary.connection, wanted.values())
 
 
 def mark(target: Layout, marker: Marker) -> None:
