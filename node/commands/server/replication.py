@@ -34,13 +34,20 @@ ACK_DIGITS_MAX = 19
 """The digits of a 64-bit offset. Longer offsets in REPLCONF ACK are truncated before parsing."""
 
 
+def _may_be_sentinel(client: Client) -> bool:
+    """Return whether a change of role may come from a Sentinel, so that it is no operator's choice of data."""
+    # Every Sentinel names its links, and changes roles in transactions. The name alone is not enough:
+    # 1. A Sentinel connects during a slow script, so CLIENT SETNAME gets BUSY. 2. It sends SLAVEOF on that link.
+    return client.name.startswith(b"sentinel-") or client.transaction is not None
+
+
 def _replicaof(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if server.config.cluster_enabled:
         raise CommandError("REPLICAOF not allowed in cluster mode.")
     replication = server.replication
     if replication.role_swap.state is not SwapState.NONE:
         raise CommandError("REPLICAOF not allowed while failing over.")
-    is_sentinel = client.name.startswith(b"sentinel-")  # Every Sentinel names its links so.
+    is_sentinel = _may_be_sentinel(client)
     if args[1].lower() == b"no" and args[2].lower() == b"one":
         if server.state.is_damaged:
             raise DAMAGED

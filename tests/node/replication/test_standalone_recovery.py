@@ -49,10 +49,17 @@ def test_restarted_primary_yields_only_to_a_monitored_replica_with_more(
         wait_until(lambda: in_sync(primary, replica), "the replica follows")
 
 
-@pytest.mark.parametrize(("client_name", "state"), [("sentinel-1-cmd", "ahead"), ("operator", "online")])
+@pytest.mark.parametrize(
+    ("before", "after", "state"),
+    [
+        ("CLIENT SETNAME sentinel-1-cmd", "PING", "ahead"),
+        ("MULTI", "EXEC", "ahead"),  # The server was busy when this Sentinel sent its name.
+        ("CLIENT SETNAME operator", "PING", "online"),
+    ],
+)
 @in_virtual_time
 def test_empty_primary_yields_to_a_new_replica_only_if_a_sentinel_sent_it(
-    processes: SimulatedProcesses, client_name: str, state: str
+    processes: SimulatedProcesses, before: str, after: str, state: str
 ) -> None:
     primary, source = processes.node(**OPTIONS), processes.node(**OPTIONS)
     replica = processes.node(replicaof=f"{source.host} {source.port}", **OPTIONS)
@@ -61,8 +68,7 @@ def test_empty_primary_yields_to_a_new_replica_only_if_a_sentinel_sent_it(
         wait_until(lambda: in_sync(source, replica), "the write is replicated")
     with replica.connect() as hellos, replica.connect() as commands:
         hellos.call("SUBSCRIBE", "__sentinel__:hello")
-        commands.call("CLIENT", "SETNAME", client_name)
-        commands.call("SLAVEOF", primary.host, primary.port)
+        commands.pipeline([before.split(), ["SLAVEOF", primary.host, primary.port], [after]])
         wait_until(lambda: f"state={state}" in primary.info("replication").get("slave0", ""), "the replica is listed")
 
 
