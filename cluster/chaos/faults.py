@@ -659,7 +659,7 @@ def _reshard_by_key(run: Injection) -> Steps:
     source, target, run.slots = _choose_slots(run, 0)
     run.hit()
     for slot in sorted(run.slots):
-        move_slot(slot, source.primary, target.primary, [], False, lambda _: time.sleep(0.02))
+        move_slot(slot, source.primary, target.primary, [], lambda _: time.sleep(0.02))
     yield
 
 
@@ -724,12 +724,12 @@ def _slots_opened(run: Injection, source: Shard, target: Shard, slots: frozenset
     for index, slot in enumerate(sorted(slots)):
         open_slot(slot, source.primary, target.primary)
         if index % 2 == 0:
-            move_keys(slot, source.primary, target.primary, False, lambda _: None)
+            move_keys(slot, source.primary, target.primary, lambda _: None)
     yield
     source, target = source.wait_until_ready(), target.wait_until_ready()
     wait_until_members([source.primary.connection, target.primary.connection], describe_unready)
     for slot in sorted(slots):
-        finish_slot(slot, source.primary, target.primary, [], False, lambda _: None)
+        finish_slot(slot, source.primary, target.primary, [], lambda _: None)
 
 
 def _choose_sigterm_action(run: Injection, member: Member) -> None:

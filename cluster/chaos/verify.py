@@ -234,7 +234,7 @@ class _Run:
         events = run_episode(self._arena, self._load, before, episode, hold, on_episode)
         if any(event.error for event in events):
             with self._arena.read() as topology:
-                fix_slots(topology, plan_repairs(topology), False, lambda _: None)
+                fix_slots(topology, plan_repairs(topology), lambda _: None)
         self._allow_unscheduled_failovers(episode, before)
 
     def _allow_unscheduled_failovers(self, episode: Sequence[ScheduledFault], before: Sequence[Shard]) -> None:

@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from ..admin.topology import Member, Topology
 from ..errors import NodeRefused, OperatorError
 from .fix_plan import SlotRepair
-from .migrate_keys import CALL_TIMEOUT_MS, announce_owner, collect_keys, move_slot
+from .migrate_keys import CALL_TIMEOUT_MS, announce_owner, collect_keys, finish_slot, move_keys, open_slot
 
 # Slots per transaction. Each transaction costs one epoch and one write of nodes.conf.
 ASSIGN_SLOTS_MAX = 512
@@ -28,11 +28,16 @@ class FixOutcome:
 
 
 def fix_slots(
-    topology: Topology, repairs: Sequence[SlotRepair], replace: bool, on_repaired: Callable[[SlotRepair], None]
+    topology: Topology,
+    repairs: Sequence[SlotRepair],
+    on_repaired: Callable[[SlotRepair], None],
+    *,
+    discard_hidden: bool = False,
 ) -> FixOutcome:
     """Apply repairs, calling `on_repaired` after each one.
 
-    The first failure raises OperatorError. Finished repairs are kept, so running `fix` again resumes.
+    The first failure raises OperatorError. Finished repairs are kept, so running `fix` again resumes. A key that has
+    different values on two nodes is a failure, unless `discard_hidden` allows deleting the hidden copy.
     """
     outcome = FixOutcome()
     for repair in repairs:
@@ -43,7 +48,7 @@ def fix_slots(
         _assign(slots, owner)
         announce_owner(slots, owner_id, topology.primaries)
     for repair in repairs:
-        _fix_slot(topology, repair, replace, outcome)
+        _fix_slot(topology, repair, outcome, discard_hidden=discard_hidden)
         outcome.slots_fixed += 1
         on_repaired(repair)
     return outcome
@@ -75,14 +80,16 @@ def _assignments(repairs: Sequence[SlotRepair]) -> Iterator[tuple[str, list[Slot
             yield owner_id, batch[start : start + ASSIGN_SLOTS_MAX]
 
 
-def _fix_slot(topology: Topology, repair: SlotRepair, replace: bool, outcome: FixOutcome) -> None:
+def _fix_slot(topology: Topology, repair: SlotRepair, outcome: FixOutcome, *, discard_hidden: bool) -> None:
     slot, owner = repair.slot, topology.members[repair.owner]
     if repair.finish_from is not None:
         source = topology.members[repair.finish_from]
         others = [primary for primary in topology.primaries if primary not in (source, owner)]
-        move_slot(slot, source, owner, others, replace, outcome.count_keys)
+        open_slot(slot, source, owner)
+        move_keys(slot, source, owner, outcome.count_keys, discard_hidden=discard_hidden)
+        finish_slot(slot, source, owner, others, outcome.count_keys)
     for node_id in repair.collect_from:
-        collect_keys(slot, topology.members[node_id], owner, replace, outcome.count_keys)
+        collect_keys(slot, topology.members[node_id], owner, outcome.count_keys, discard_hidden=discard_hidden)
     for node_id in repair.close:
         topology.members[node_id].connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
 

@@ -26,15 +26,15 @@ KeysMovedCallback = Callable[[int], None]
 
 
 def move_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, on_keys_moved: KeysMovedCallback
+    slot: int, source: Member, target: Member, others: Iterable[Member], on_keys_moved: KeysMovedCallback
 ) -> None:
     """Migrate a slot while it serves clients.
 
-    `others` are the primaries to notify directly instead of by gossip. With `replace`, the source's value wins if both
-    nodes have a key. `on_keys_moved` is called with the number of keys in each batch.
+    `others` are the primaries to notify directly instead of by gossip. `on_keys_moved` is called with the number of
+    keys in each batch.
     """
     open_slot(slot, source, target)
-    finish_slot(slot, source, target, others, replace, on_keys_moved)
+    finish_slot(slot, source, target, others, on_keys_moved)
 
 
 def open_slot(slot: int, source: Member, target: Member) -> None:
@@ -44,10 +44,10 @@ def open_slot(slot: int, source: Member, target: Member) -> None:
 
 
 def finish_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], replace: bool, on_keys_moved: KeysMovedCallback
+    slot: int, source: Member, target: Member, others: Iterable[Member], on_keys_moved: KeysMovedCallback
 ) -> None:
     """Migrate the remaining keys of an open slot and transfer its ownership."""
-    move_keys(slot, source, target, replace, on_keys_moved)
+    move_keys(slot, source, target, on_keys_moved)
     # The target goes first. If it died after the others had been updated, the slot would have no owner.
     _take_slot(slot, target)
     announce_owner([slot], target.node_id, [source, *others])
@@ -75,10 +75,12 @@ def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Memb
                 raise NodeRefused(primary.address, f"CLUSTER SETSLOT {slot} NODE", reply.message)
 
 
-def collect_keys(slot: int, source: Member, owner: Member, replace: bool, on_keys_moved: KeysMovedCallback) -> None:
+def collect_keys(
+    slot: int, source: Member, owner: Member, on_keys_moved: KeysMovedCallback, *, discard_hidden: bool
+) -> None:
     """Move a slot's stray keys to its owner. `source` must be importing the slot, or it would redirect MIGRATE."""
     announce_owner([slot], owner.node_id, [source])
-    move_keys(slot, source, owner, replace, on_keys_moved, is_stray=True)
+    move_keys(slot, source, owner, on_keys_moved, is_stray=True, discard_hidden=discard_hidden)
     _take_slot(slot, owner)
     source.connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
@@ -87,15 +89,15 @@ def move_keys(
     slot: int,
     source: Member,
     target: Member,
-    replace: bool,
     on_keys_moved: KeysMovedCallback,
     *,
     is_stray: bool = False,
+    discard_hidden: bool = False,
 ) -> None:
-    """MIGRATE keys until the source has none left in the slot."""
+    """Call `migrate` until the source has no keys left in the slot."""
     for database in each_database(source.connection, target.connection):
         while keys := source.connection.call("CLUSTER", "GETKEYSINSLOT", slot, KEYS_PER_MIGRATE):
-            migrate(slot, keys, database, source, target, replace, is_stray=is_stray)
+            migrate(slot, keys, database, source, target, is_stray=is_stray, discard_hidden=discard_hidden)
             on_keys_moved(len(keys))
 
 
@@ -105,25 +107,31 @@ def migrate(
     database: int,
     source: Member,
     target: Member,
-    replace: bool,
     *,
     is_stray: bool = False,
+    discard_hidden: bool = False,
 ) -> None:
     """MIGRATE the given keys. Keys that no longer exist are skipped.
 
-    An interrupted MIGRATE can leave a key on both nodes. If the values are equal, the copy that clients use is kept,
-    with its TTL. That is the target's if `is_stray`, and otherwise the source's.
+    An interrupted migration can leave a key on both nodes. The copy that clients use is always kept, with its TTL.
+    That is the target's if `is_stray`, and otherwise the source's. The other copy is *hidden*.
+
+    Raises:
+        MigrationFailed: If a hidden copy has another value, unless `discard_hidden` is set.
     """
-    reply = _migrate_once(keys, database, source, target, replace)
+    # 1. A moves a key to B, and is replaced by a replica that still has the key. 2. Clients write to the key there.
+    # If B's copy won, it would undo those writes.
+    reply = _migrate_once(keys, database, source, target, replace=False)
     if isinstance(reply, ResponseError) and "BUSYKEY" in reply.message:
         duplicates = _compare_duplicates(keys, source.connection, target.connection)
         different = [key for key, is_equal in duplicates.items() if not is_equal]
-        if different:
-            shown = ", ".join(repr(key) for key in different[:5])
+        if different and not discard_hidden:
+            used, hidden = (target, source) if is_stray else (source, target)
             raise MigrationFailed(
                 f"{len(different)} keys of slot {slot} have different values on {source.address} and "
-                f"{target.address}: {shown}. Resolve them manually, or use --replace to keep the values from "
-                f"{source.address}. Clients currently get those from {(target if is_stray else source).address}"
+                f"{target.address}: {', '.join(map(repr, different[:5]))}. Clients get the values from {used.address}. "
+                f"To keep those, run `fix --discard-hidden-copies`. To keep the value from {hidden.address} instead, "
+                "delete the key through any client first"
             )
         for key in duplicates if is_stray else ():
             if isinstance(deleted := source.connection.pipeline([("ASKING",), ("DEL", key)])[1], ResponseError):
@@ -133,7 +141,7 @@ def migrate(
         raise NodeRefused(source.address, f"MIGRATE of slot {slot} to {target.address}", reply.message)
 
 
-def _migrate_once(keys: Sequence[bytes], database: int, source: Member, target: Member, replace: bool) -> object:
+def _migrate_once(keys: Sequence[bytes], database: int, source: Member, target: Member, *, replace: bool) -> object:
     command: list[bytes | str | int] = [
         "MIGRATE",
         target.address.host,

@@ -305,7 +305,7 @@ class Resharder:
         self.progress.batches += 1
 
         for slot in batch.slots:
-            move_slot(slot, batch.source, batch.target, others, False, count_keys)
+            move_slot(slot, batch.source, batch.target, others, count_keys)
             self._last_progress, self._failed_batches = time.monotonic(), 0
             self.progress.slots_moved += 1
             self.progress.elapsed_s = self._last_progress - self._started

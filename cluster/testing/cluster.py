@@ -237,7 +237,7 @@ class LocalCluster(Lifecycle):
                 raise OperatorError(f"slot {slot} of key {key!r} is already being moved to another node")
             open_slot(slot, source, target)
             source.connection.call("SELECT", database)
-            migrate(slot, [to_bytes(key)], database, source, target, replace=False)
+            migrate(slot, [to_bytes(key)], database, source, target)
         return slot
 
     @supervised
@@ -250,7 +250,7 @@ class LocalCluster(Lifecycle):
             if source is None or target is None:
                 raise OperatorError(f"cannot finish moving slot {slot}: it is no longer open on both primaries")
             others = [primary for primary in topology.primaries if primary not in (source, target)]
-            finish_slot(slot, source, target, others, False, lambda count: None)
+            finish_slot(slot, source, target, others, lambda count: None)
 
     @supervised
     def describe(self) -> str:

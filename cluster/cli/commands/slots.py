@@ -378,7 +378,11 @@ def _show_moves(operator: Operator, topology: Topology, moves: Sequence[Move]) -
 
 @click.command(short_help="Repair slots that have no single owner, and stray keys.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--replace", is_flag=True, help="If two copies of a key differ, keep the one being moved.")
+@click.option(
+    "--discard-hidden-copies",
+    is_flag=True,
+    help="If a key has different values on two nodes, delete the copy that clients do not get.",
+)
 @click.option(
     "--with-unreachable-primaries",
     is_flag=True,
@@ -390,7 +394,7 @@ def fix(
     operator: Operator,
     target: Target,
     yes: bool,
-    replace: bool,
+    discard_hidden_copies: bool,
     with_unreachable_primaries: bool,
     allowed: frozenset[Risk],
 ) -> None:
@@ -433,7 +437,7 @@ def fix(
                     raise OperatorError("the cluster has changed meanwhile. Nothing was repaired. Run `fix` again.")
         overridden = topology.primaries if Risk.DATA in allowed else ()
         with allowing_data_loss(overridden), _bar(operator, len(repairs), "fixing") as (bar, task):
-            outcome = fix_slots(topology, repairs, replace, lambda _: bar.advance(task))
+            outcome = fix_slots(topology, repairs, lambda _: bar.advance(task), discard_hidden=discard_hidden_copies)
     operator.console.print(f"{outcome.slots_fixed} slots repaired, {outcome.keys_moved} keys moved")
     _require_serving(target, FIX_RECOVERY_S)
 

@@ -247,7 +247,7 @@ class Servers:
         other = next(each for each in self.list_primaries() if each != owner)
         with self._opening_slot(slot, owner, other) as (source, target):
             source.connection.call("SELECT", request.database)
-            migrate(slot, request.keys[:1], request.database, source, target, replace=False)
+            migrate(slot, request.keys[:1], request.database, source, target)
             source.connection.call("SELECT", 0)
             yield
 
@@ -263,7 +263,7 @@ class Servers:
         with self._reading_members(owner, other) as (source, target), allowing_data_loss([source, target]):
             open_slot(slot, source, target)
             yield source, target
-            finish_slot(slot, source, target, [], False, lambda count: None)
+            finish_slot(slot, source, target, [], lambda count: None)
         self._wait_for_owner(slot, other)
 
 

@@ -91,7 +91,7 @@ def test_fix_finishes_an_interrupted_migration(cluster: LaunchedCluster) -> None
     with topology_of(cluster) as topology:
         repairs = check_cluster(topology).repairs
         assert [(repair.slot, repair.owner) for repair in repairs] == [(slot, taker.node_id)]
-        outcome = fix_slots(topology, repairs, False, lambda _: None)
+        outcome = fix_slots(topology, repairs, lambda _: None)
     assert outcome.keys_moved >= 2
     assert key_total(cluster) == KEY_COUNT
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the fix")
@@ -112,8 +112,8 @@ def test_conflicting_values_are_left_to_the_operator(cluster: LaunchedCluster) -
     with topology_of(cluster) as topology:
         repairs = check_cluster(topology).repairs
         with pytest.raises(MigrationFailed, match=f"1 keys of slot {slot} have different values"):
-            fix_slots(topology, repairs, False, lambda _: None)
-        assert fix_slots(topology, repairs, True, lambda _: None).keys_moved == 1
+            fix_slots(topology, repairs, lambda _: None)
+        assert fix_slots(topology, repairs, lambda _: None, discard_hidden=True).keys_moved == 1
         assert taker.node_id == repairs[0].owner
         assert topology.members[taker.node_id].connection.call("GET", key) != b"another value"
     wait_until(lambda: is_whole(cluster), "the cluster is whole after the fix")

@@ -116,6 +116,20 @@ def test_fix_recovers_keys_when_only_the_source_has_the_slot_open(nodes: tuple[M
     assert_fix_recovers_all_keys(source)
 
 
+@pytest.mark.parametrize("is_stray", [False, True], ids=["migrating", "stray"])
+def test_fix_never_changes_a_value_that_clients_get(nodes: tuple[Member, Member], is_stray: bool) -> None:
+    source, target = nodes
+    close_slot(source)
+    source.connection.pipeline(("SET", key, "later") for key in KEYS[:2])
+    if not is_stray:
+        source.connection.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id)
+    assert "--discard-hidden-copies" in run(source, "fix", "--yes").output
+    with ClusterClient(source.address.host, source.address.port, decode_responses=True) as client:
+        client.delete(KEYS[1])  # That is how the message says to choose the hidden copy.
+        assert run(source, "fix", "--yes", "--discard-hidden-copies").exit_code == 0
+        assert client.execute_command("MGET", *KEYS) == ["later", *KEYS[1:]]
+
+
 def test_fix_drops_a_stray_key_that_equals_the_owners_copy(nodes: tuple[Member, Member]) -> None:
     source, target = nodes
     close_slot(source, target)

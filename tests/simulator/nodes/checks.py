@@ -112,7 +112,7 @@ def has_open_slots(world: World) -> bool:
 def fix_open_slots(world: World) -> None:
     world.timeline.note("", "[fix]")
     with read_topology([node.address for node in world.data_nodes], world.access) as topology:
-        fix_slots(topology, plan_repairs(topology), True, lambda _: None)
+        fix_slots(topology, plan_repairs(topology), lambda _: None, discard_hidden=True)
 
 
 def _is_blocked_in_vain(node: Node, client: Client) -> bool:

@@ -206,7 +206,7 @@ def interrupted_key_migration(run: Injection) -> Steps:
         sides = find_primaries(topology, source, target)
         open_slot(slot, *sides)
         if keys := source.call("CLUSTER", "GETKEYSINSLOT", slot, run.rng.randint(1, 5)):
-            migrate(slot, keys, 0, *sides, replace=False)
+            migrate(slot, keys, 0, *sides)
     run.load.swarm.hammer(slot)
     run.sleep_up_to(0.05)
     victim = run.choose([source, target])

@@ -229,7 +229,7 @@ def find_primaries(topology: Topology, source: Node, target: Node) -> tuple[Memb
 
 def move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
     with read_topology([source.address], run.world.access) as topology:
-        move_slot(slot, *find_primaries(topology, source, target), [], False, lambda _: run.load.burst())
+        move_slot(slot, *find_primaries(topology, source, target), [], lambda _: run.load.burst())
 
 
 # Files

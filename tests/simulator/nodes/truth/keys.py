@@ -49,6 +49,9 @@ class Keys:
             elif command.name == "migrate" and old is not None:
                 version.is_move = True
                 self._check_arrived(copy, old)
+            elif command.name in ("restore-asking", "del") and self._is_hidden(copy, key):
+                # A replaced source has sent a stray copy, or `fix` has discarded one. The owner's value must stay.
+                version.is_move, self._arrivals[key] = True, new
             elif self._is_served_by(copy, key.slot) or self._is_allowed(key, old):
                 if command.name == "restore-asking":
                     version.is_move, self._arrivals[key] = True, new
@@ -89,6 +92,13 @@ class Keys:
         owner, _ = self._owners.get(slot, (copy.shard, 0))
         is_owner = owner is copy.shard or slot in copy.data.cluster.core.slot_map.importing
         return is_owner and copy.shard.leader is copy
+
+    def _is_hidden(self, copy: Copy, key: Key) -> bool:
+        """Return whether another shard owns a key, has a value for it, and sends no client to this copy."""
+        owner, _ = self._owners.get(key.slot, (copy.shard, 0))
+        if owner is copy.shard or (leader := owner.leader) is None:
+            return False
+        return key.slot not in leader.data.cluster.core.slot_map.migrating and key in _select(leader, key.slot)
 
     def _check_expired(self, copy: Copy, key: Key, old: Entry | None, new: Entry | None) -> None:
         # "eviction deletes acknowledged data", but the seeds' policies choose only keys with a TTL.

@@ -171,8 +171,8 @@ class Cluster(Standalone):
             open_slot(slot, source, target)
             for database in each_database(source.connection, target.connection):
                 if keys := sorted(source.connection.call("CLUSTER", "GETKEYSINSLOT", slot, 100))[::2]:
-                    migrate(slot, keys, database, source, target, replace=False)
+                    migrate(slot, keys, database, source, target)
             midway()
             time.sleep(0.03)
-            finish_slot(slot, source, target, [], False, lambda count: None)
+            finish_slot(slot, source, target, [], lambda count: None)
         self._wait_for_agreement(lambda: self._owner(slot).node_id == target.node_id)
