@@ -29,7 +29,7 @@ from .world import DATA_DIRECTORY, Node, World
 
 MANIFEST = "appendonly.aof.manifest"
 EVERYSEC_LAG_S = 2
-_LAST_ANNOTATIONS = re.compile(rb"(#[A-Z-]+:[^\r]*\r\n|\*2\r\n\$6\r\nSELECT\r\n\$1\r\n\d\r\n)+\Z")
+_LAST_ANNOTATIONS = re.compile(rb"(#[A-Z-]+(:[^\r]*)?\r\n|\*2\r\n\$6\r\nSELECT\r\n\$1\r\n\d\r\n)+\Z")
 """The header of a file and a new replication ID are no writes, and are synced only with the next one."""
 PIPE_ENDS_MAX = 4
 """The reactor and the heartbeat each have a pipe."""
