@@ -159,7 +159,8 @@ def _require_dispensable(core: ClusterCore, node: ClusterNode) -> None:
         for each in core.view.voters()
         if each.answered_digest == core.view.digest and each.contact_at_ms > since_ms
     ]
-    if len(agreeing) + (core.myself.id in core.view.voter_ids()) < core.view.majority():
+    voters = core.view.voter_ids()
+    if 2 * (len(agreeing) + (core.myself.id in voters)) <= len(voters) + core.view.pending_removals:
         core.detector.probe_voters()
         raise AnswerPending(str(_data_loss_error("A majority has not confirmed the latest in-sync sets")))
 
@@ -317,10 +318,21 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
     claimants = (node for node in core.nodes.values() if node.record.slots & mask)
     if core.durability.is_sync and not all(node.failed and core.config.allow_data_loss for node in claimants):
         raise ClusterError("A node still claims these slots. Run CLUSTER DELSLOTS on it first, or forget it")
+    _outrank_removed_owners(core)
     drop_moves(core.slot_map.importing, mask)
     core.change_self(slots=core.myself.record.slots | mask)
     core.unsharded_databases.establish()
     core.durability.establish()
+
+
+def _outrank_removed_owners(core: ClusterCore) -> None:
+    """Take the highest epoch before claiming an unassigned slot, if a removed node may return with a claim on it."""
+    # 1. A fails and is removed. 2. B takes A's slots, and serves writes. 3. A restarts, and a member that has missed
+    # both changes revokes the removal. If A's epoch were higher, B would delete those writes.
+    may_return = core.removals.count_revocable() and not core.durability.is_sync  # There, an owner goes for good.
+    if may_return and core.myself.is_primary:
+        _require_no_handoff_or_election(core)
+        core.config_epoch.bump_without_consensus()
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
@@ -455,6 +467,8 @@ def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
             core.config_epoch.raise_epoch(core.view.max_epoch() + 1)
         core.key_migration.last_probe_before_claim = core.detector.last_probe
         core.detector.probe_voters()
+    elif slot_map.owners[slot] is None:
+        _outrank_removed_owners(core)
     if slot in slot_map.importing:
         core.key_migration.imported[slot] = slot_map.importing.pop(slot)
     if not keys or not slot_map.owned[slot]:

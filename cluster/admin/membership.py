@@ -204,7 +204,10 @@ def forget_node(
     with allowing_data_loss(recipients if Risk.DATA in allowed else ()):
         for other in recipients:
             options = ["ALLOW-MAJORITY-LOSS"] if Risk.MAJORITY in allowed and other.is_pyredis else []
-            other.connection.call("CLUSTER", "FORGET", node_id, *options)
+            try:
+                other.connection.call("CLUSTER", "FORGET", node_id, *options)
+            except NodeUnreachable:  # A primary that loses its quorum closes the connection instead of replying.
+                other.connection.call("CLUSTER", "FORGET", node_id, *options)
     if (member := topology.members.get(node_id)) and not will_stop:
         _reset_removed(member, others, will_rejoin=will_rejoin)
 

@@ -7,7 +7,8 @@ Two nodes may change the catalog at once, but a version must have only one conte
 3. The proposer counts the members that have saved the proposal. Once they are a majority, the version is chosen.
 
 After a join or a removal, a majority of the new members may lack a version that the earlier members have chosen. So a
-node *catches up* before it proposes again. docs/internals/catalog.md has the argument.
+node *catches up* before it proposes again. That also shows that the earlier members can no longer form a majority.
+docs/internals/catalog.md has the argument.
 """
 
 from __future__ import annotations
@@ -85,6 +86,7 @@ class CatalogAgreement:
         self._promised_to: int | None = -1
         """The boot ID of the proposer with the promise, or None if none has asked. After a start, it matches none."""
         self._caught_up_changes = view.member_changes - saved.member_changes
+        view.pending_removals = min(saved.member_changes, removals.count_revocable())
         self._seen_changes = view.member_changes
         self._digest: int | None = self._hash_members()
         self.state = State.IDLE
@@ -276,7 +278,8 @@ class CatalogAgreement:
         ballot = self.ballot
         # To catch up, learners count too, and one member that has caught up is enough.
         if self.state is State.CATCHING_UP and (not self._ballot_changes or len(ballot.granted) >= self._quorum()):
-            self._caught_up_changes = self._view.member_changes
+            self._caught_up_changes, self._view.pending_removals = self._view.member_changes, 0
+            self._clock.mark_dirty()
             self._outbox.persist_lazily()
             self._become_idle()
         elif ballot.is_won():

@@ -19,7 +19,7 @@ class ConvergenceCheck:
     voter, another member must agree too, because the learners may have become voters and replaced it.
 
     Exactly half of the voters is enough once the other half has been silent for the rejoin delay, because that half
-    cannot elect a successor. Voters that are forgotten meanwhile still belong to it, because they may have voted.
+    cannot elect a successor.
 
     A reply with another digest never counts, however long this node has waited: 1. B replaces A. 2. A returns, and its
     state exchanges fail. 3. If A served, it would lose those writes as soon as it heard of B.
@@ -38,7 +38,6 @@ class ConvergenceCheck:
         self._myself = view.myself
         self._last_probe_before = detector.last_probe
         self._quorum_since_ms: float | None = None
-        self._voters_before = len(view.voter_ids())
 
     def deadline_ms(self) -> float:
         """Return when the check will succeed through the rejoin delay, or infinity if that is not pending."""
@@ -59,10 +58,9 @@ class ConvergenceCheck:
             needed = self._view.majority() if self._registry.is_sync else own_vote + 1
             return in_reach >= self._view.majority() and agreeing >= needed
         learners = self._unheard_learners()  # They may have become voters.
-        if 2 * agreeing > len(self._view.voter_ids()) + learners and (agreeing > 1 or self._another_agrees()):
+        if agreeing >= self._view.majority(learners) and (agreeing > 1 or self._another_agrees()):
             return True
-        forgotten = max(0, self._voters_before - len(self._view.voter_ids()))
-        if agreeing < self._view.blocking_quorum(forgotten + learners):
+        if agreeing < self._view.blocking_quorum(learners):
             self._quorum_since_ms = None
         else:
             since_ms = self._clock.now_ms if self._quorum_since_ms is None else self._quorum_since_ms

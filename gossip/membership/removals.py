@@ -56,6 +56,9 @@ class Removals:
     def is_removed(self, node_id: str) -> bool:
         return self._version_of(node_id) % 2 == 1
 
+    def count_revocable(self) -> int:
+        return sum(entry.is_revocable for entry in self.entries.values())
+
     def is_new(self, entry: Removal) -> bool:
         return entry.node_id not in self.entries or entry > self.entries[entry.node_id]
 
@@ -111,6 +114,7 @@ class Removals:
 
     def _store(self, new: list[Removal]) -> None:
         self._view.member_changes += len(new)
+        self._view.pending_removals += sum(entry.is_revocable for entry in new if entry.node_id in self._view.nodes)
         merged = self.entries | {entry.node_id: entry for entry in new}
         self.entries = {entry.node_id: entry for entry in sorted(merged.values())[-REMOVALS_MAX:]}
         hashed = int.from_bytes(blake2b(pack(self.export()), digest_size=8, person=b"removals").digest(), "big")

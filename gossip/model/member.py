@@ -86,6 +86,11 @@ class Removal(NamedTuple):
     author_version: int
     void_from: int = 0
 
+    @property
+    def is_revocable(self) -> bool:
+        """Whether this is a removal for which no operator has accepted a loss of data."""
+        return self.void_from > 0
+
 
 class CatalogStamp(NamedTuple):
     """Names a version of a cluster's catalog. `origin` and `change_id` are the IDs of its first and last changes.

@@ -19,6 +19,8 @@ class ClusterView:
         failed: The members that are marked FAIL.
         digest: The XOR of the digests of all members and cluster-wide settings. Nodes that agree have the same one.
         member_changes: Counts the joins and removals that this node has learned of.
+        pending_removals: How many removed members may still vote among nodes that have not heard of their removal.
+            They count against every quorum until this node has caught up. See `CatalogAgreement`.
     """
 
     def __init__(self, myself: NodeRecord) -> None:
@@ -29,7 +31,7 @@ class ClusterView:
         self.failed: dict[str, ClusterNode] = {}
         self.slot_map = SlotMap(self.myself)
         self.digest = self.myself.digest
-        self.current_epoch = self.last_vote_epoch = self.member_changes = 0
+        self.current_epoch = self.last_vote_epoch = self.member_changes = self.pending_removals = 0
 
     def max_epoch(self) -> int:
         """Return the highest known epoch."""
@@ -68,13 +70,14 @@ class ClusterView:
     def voter_ids(self) -> dict[str, ClusterNode]:
         return self.member_index.voter_ids()
 
-    def majority(self) -> int:
-        """Return the number of votes needed to mark a node FAIL or to win an election."""
-        return len(self.voter_ids()) // 2 + 1
+    def majority(self, others: int = 0) -> int:
+        """Return the number of votes needed to mark a node FAIL or to win an election, with `others` more voters."""
+        return max((len(self.voter_ids()) + others) // 2 + 1, self.blocking_quorum(others))
 
     def blocking_quorum(self, others: int) -> int:
         """Return how many voters are needed to prevent a majority, assuming `others` additional voters."""
-        voters = len(self.voter_ids()) + others
+        # 1. A is cut off from B and C, and removes B. 2. B and C elect a successor. 3. A must not be half of two.
+        voters = len(self.voter_ids()) + self.pending_removals + others
         return voters - voters // 2
 
     # Roles

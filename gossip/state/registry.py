@@ -197,7 +197,9 @@ class Registry:
         In sync mode that takes a majority of all members, because learners may already have become voters. In async
         mode half of the voters is enough, because the other half cannot elect a successor.
         """
-        return len(self._view.nodes) // 2 + 1 if self.is_sync else self._view.blocking_quorum(0)
+        # 1. A and B are cut off from C, D and E. 2. A removes D, while B removes E. 3. They must not be two of three.
+        members = len(self._view.nodes) + self._view.pending_removals
+        return members // 2 + 1 if self.is_sync else self._view.blocking_quorum(0)
 
     def membership_digest(self) -> int:
         """Return a hash of the mode and, in sync mode, the member IDs. Only nodes with the same one form a quorum."""

@@ -59,7 +59,7 @@ class Kind(Enum):
     )
     SEPARATE_CLUSTER = (
         "problem", "tools", "A member acts as a cluster of its own",
-        "Stop the node, then run `check` again. To add it back, start it in an empty directory.",
+        "Back up its keys, stop it, and run `check` again. To add it back, start it in an empty directory.",
     )
     DIRECTORY_LOST = (
         "problem", "tools", "A local node has lost its directory",

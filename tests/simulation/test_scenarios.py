@@ -25,6 +25,23 @@ def test_scenario(path: Path) -> None:
     assert play(text).splitlines() == text.splitlines(), f"if that is right: {REWRITE}"
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_sync", ["no", "yes"])
+@pytest.mark.parametrize(
+    ("size", "cut_off"), [(size, count) for size in range(3, 8) for count in range(1, (size + 1) // 2)]
+)
+def test_removals_as_a_partition_begins_give_a_minority_no_quorum(
+    size: int, cut_off: int, is_sync: str, restarts: bool
+) -> None:
+    """Each node of the primary's side removes one of the other side, before any has noticed the partition."""
+    minority, majority = "abcdefg"[:cut_off], "abcdefg"[cut_off:size]
+    lines = [f"cluster primaries=1 replicas={size - 1} sync-durability={is_sync}", "tick 2s"]
+    lines += [f"partition {','.join(minority)} | {','.join(majority)}"]
+    lines += [f"forget {removed} at {author}" for author, removed in zip(minority, majority, strict=False)]
+    lines += ["tick 3s", *(f"{verb} {','.join(minority)}" for verb in ("kill", "restart") if restarts)]
+    play("\n".join([*lines, "expect for 8s: a refuses writes", "----", ""]))
+
+
 def test_protocol_page_links_exactly_the_existing_scenarios() -> None:
     page = (SCENARIO_DIR.parents[1] / "docs/internals/protocol.md").read_text()
     assert set(re.findall(r"\(\.\./\.\./tests/scenarios/([a-z-]+\.txt)\)", page)) == {path.name for path in SCENARIOS}

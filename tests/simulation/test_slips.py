@@ -73,6 +73,10 @@ def test_del_node_keeps_the_majority(world: World) -> None:
             forget_node(topology, running.core.myself.id, allowed={Risk.DATA})
         assert len(primary.core.nodes) == 3
         forget_node(topology, running.core.myself.id, allowed={Risk.MAJORITY})
+    assert not primary.core.health.ok  # The stopped node might only be cut off, and have been elected.
+    with read_topology([primary.address], world.access) as topology:
+        forget_node(topology, next(iter(primary.core.view.failed)), allowed={Risk.DATA})
+    wait_for(world, lambda: primary.core.health.ok)
 
 
 @pytest.mark.parametrize("is_sync", [False, True])

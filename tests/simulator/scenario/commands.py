@@ -313,6 +313,12 @@ def forget(stage: Stage, rest: str) -> None:
     _operate(stage.node(at), lambda core, now_ms: admin.forget(core, node_id, now_ms))
 
 
+def add(stage: Stage, rest: str) -> None:
+    """`add 0-99 at a` runs CLUSTER ADDSLOTSRANGE on a."""
+    first, last, at = _match(r"(\d+)-(\d+) at (\w)", rest, "add 0-99 at a")
+    _operate(stage.node(at), lambda core, now_ms: admin.add_slots(core, range(int(first), int(last) + 1), now_ms))
+
+
 def reset(stage: Stage, rest: str) -> None:
     """`reset g [soft]` runs CLUSTER RESET, by default HARD. The letter then names the new node."""
     name, soft = _match(r"(\w)(?: (soft))?", rest, "reset g [soft]")
@@ -392,6 +398,6 @@ COMMANDS: dict[str, Callable[[Stage, str], None]] = {
     for command in (
         cluster, config, start, tick, kill, stop, restart, freeze, thaw, stall,
         partition, cut, heal, drop, duplicate, strip, delay, keep, replay, refuse,
-        failover, meet, forget, reset, bump, replicate, reshard, show, trace, expect,
+        failover, meet, forget, add, reset, bump, replicate, reshard, show, trace, expect,
     )
 }  # fmt: skip
