@@ -111,6 +111,8 @@ def lose_a_primary(run: Injection) -> None:
                 configured(node, *run.rng.choice([("cluster-replica-no-failover", "yes"), ("replica-priority", 0)]))
             )
         wait_for_recovery(run)
+        epoch = primary.core.copies.position().config_epoch  # An earlier drill may just have moved a slot here.
+        require(run, lambda: replica.core.copies.position().config_epoch >= epoch, f"{replica} lags", with_load=False)
         stack.enter_context(
             world.network.filter_datagrams(between(world.data_nodes, [replica], drop_kinds([Kind.REPORT])))
         )
