@@ -641,7 +641,13 @@ def test_spare_replica_has_the_only_copy_and_does_not_know_it(stage: Stage) -> N
     stage.sleep(0.5)
 
 
-@trio({"a majority for FORGET": in_core("admin:_require_dispensable", "< core.view.majority()", "< 0")})
+@trio(
+    {
+        "a majority for FORGET": in_core(
+            "admin:_require_dispensable", "<= len(voters) + core.view.pending_removals", "< 0"
+        )
+    }
+)
 def test_operator_forgets_the_majority(stage: Stage) -> None:
     a, b, c = stage.nodes
     stage.isolate(a)
