@@ -6,7 +6,7 @@ applies the effects afterwards, and passes in any facts about the dataset.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -318,21 +318,33 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
     claimants = (node for node in core.nodes.values() if node.record.slots & mask)
     if core.durability.is_sync and not all(node.failed and core.config.allow_data_loss for node in claimants):
         raise ClusterError("A node still claims these slots. Run CLUSTER DELSLOTS on it first, or forget it")
-    _outrank_removed_owners(core)
     drop_moves(core.slot_map.importing, mask)
     core.change_self(slots=core.myself.record.slots | mask)
     core.unsharded_databases.establish()
     core.durability.establish()
 
 
-def _outrank_removed_owners(core: ClusterCore) -> None:
-    """Take the highest epoch before claiming an unassigned slot, if a removed node may return with a claim on it."""
-    # 1. A fails and is removed. 2. B takes A's slots, and serves writes. 3. A restarts, and a member that has missed
-    # both changes revokes the removal. If A's epoch were higher, B would delete those writes.
-    may_return = core.removals.count_revocable() and not core.durability.is_sync  # There, an owner goes for good.
-    if may_return and core.myself.is_primary:
-        _require_no_handoff_or_election(core)
-        core.config_epoch.bump_without_consensus()
+def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float, *, may_wait: bool) -> None:
+    """Take a new epoch by vote before claiming unassigned slots, in sync mode or after a removal.
+
+    Otherwise slots are claimed under the current epoch, as in Redis.
+
+    Raises:
+        AnswerPending: Until a majority has voted.
+    """
+    # 1. A is cut off and claims a slot, or is removed while it owns the slot. 2. B claims it, and serves writes.
+    # 3. A returns. If A's epoch were higher, B would delete those writes.
+    core.advance(now_ms)
+    is_needed = (core.durability.is_sync or core.removals.entries) and len(core.nodes) > 1
+    if not is_needed or not core.myself.is_primary or any(core.slot_map.owners[slot] for slot in slots):
+        return
+    if not may_wait:  # redis-cli claims slots in a transaction, and follows that with BUMPEPOCH.
+        _require_async(core, "Inside MULTI, a claim cannot wait for a majority")
+        return
+    _require_data_node(core)
+    _require_current_role(core)
+    if core.handoff.is_in_progress() or not core.config_epoch.renew_epoch():
+        raise AnswerPending("A majority has not granted this node an epoch for the slots, try again later")
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
@@ -467,8 +479,6 @@ def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
             core.config_epoch.raise_epoch(core.view.max_epoch() + 1)
         core.key_migration.last_probe_before_claim = core.detector.last_probe
         core.detector.probe_voters()
-    elif slot_map.owners[slot] is None:
-        _outrank_removed_owners(core)
     if slot in slot_map.importing:
         core.key_migration.imported[slot] = slot_map.importing.pop(slot)
     if not keys or not slot_map.owned[slot]:

@@ -290,7 +290,9 @@ def _list_shard_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
         elif member is not None and (reason := describe_irreplaceable(topology, member)):
             yield Loss(Risk.DATA, reason, "Promote it with `failover --force`")
     elif primary is None or primary.sync_state != "leader":
-        yield unsafe_in_sync_mode(f"the shard of {name} has no leader")
+        # A dead replica still names a primary that has been replaced. The nodes know its shard, and check for it.
+        if not leaving.failed or leaving.primary_id in topology.owners.values():
+            yield unsafe_in_sync_mode(f"the shard of {name} has no leader")
     elif primary.myself.slot_count and node_id in primary.sync_members and not leaving.failed:
         needed = counted(primary.min_sync_replicas, "replica")
         if len({*primary.sync_members[1:]} - {node_id}) < primary.min_sync_replicas:

@@ -97,8 +97,13 @@ def _fix_slot(topology: Topology, repair: SlotRepair, outcome: FixOutcome, *, di
 def _assign(slots: Sequence[int], owner: Member) -> None:
     """Make a node claim slots with a new, highest epoch.
 
-    As in redis-cli this is one transaction, because gossip could set another owner between DELSLOTS and ADDSLOTS.
+    Slots without an owner are only added, so the node rejects them if they have got one since the plan was made.
+    Others take a transaction, as in redis-cli, because gossip could set another owner between DELSLOTS and ADDSLOTS.
     """
+    if {*slots}.isdisjoint(slot for view in owner.views.values() for slot in view.slots):
+        owner.connection.call("CLUSTER", "ADDSLOTS", *slots, timeout_ms=CALL_TIMEOUT_MS)
+        owner.connection.call("CLUSTER", "BUMPEPOCH")
+        return
     *_, replies = owner.connection.pipeline(
         [
             ("MULTI",),

@@ -63,7 +63,7 @@ class DataEffects:
         handle(effects.ResumeWrites, lambda effect: self._resume_writes())
         handle(effects.SlotsLost, self._delete_slots)
         handle(effects.SlotMapChanged, lambda effect: self._slot_map_changed())
-        handle(effects.EpochReserved, lambda effect: self.migrations.advance_outgoing())
+        handle(effects.EpochReserved, self._on_epoch_reserved)
         handle(effects.KeysCounted, lambda effect: self.blocking.check_conditions())
         handle(effects.StateChanged, lambda effect: self.router.refresh())
         handle(effects.DurabilityChanged, lambda effect: self.migrations.advance_outgoing())
@@ -116,6 +116,10 @@ class DataEffects:
         self.blocking.unpause(PausePurpose.FAILOVER)
 
     # Slots
+
+    def _on_epoch_reserved(self, effect: effects.EpochReserved) -> None:
+        self.migrations.advance_outgoing()
+        self.blocking.check_conditions()
 
     def _slot_map_changed(self) -> None:
         self.router.refresh()

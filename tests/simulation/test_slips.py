@@ -10,7 +10,9 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
 from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.diagnostics.check import plan_repairs
 from pyredis_cluster.errors import NodeRefused, OperatorError
+from pyredis_cluster.resharding.fix import fix_slots
 
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import Node, World
@@ -112,6 +114,42 @@ def test_node_in_a_minority_forgets_an_owner_only_if_data_loss_is_allowed(world:
         alone.call("CLUSTER", "FORGET", owner_id)
     alone.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
     alone.call("CLUSTER", "FORGET", owner_id)
+
+
+def remove_dead_owner(world: World) -> list[Node]:
+    """Leave slot 0 without an owner, and return the remaining nodes."""
+    dead, *others = world.nodes
+    dead.machine.cut_power()
+    wait_for(world, lambda: others[0].core.view.failed)
+    others[0].call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
+    others[0].call("CLUSTER", "FORGET", next(iter(others[0].core.view.failed)))
+    wait_for(world, lambda: all(len(node.core.nodes) == len(others) for node in others))
+    return others
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@pytest.mark.parametrize("command", ["ADDSLOTS 0", "SETSLOT 0 NODE {}"])
+@simulated(topology="cluster", shards=4, replicas=0)
+def test_unassigned_slot_is_claimed_only_with_a_majority(world: World, command: str, is_sync: bool) -> None:
+    first, _, last = remove_dead_owner(world)
+    with world.partition([last]):
+        with pytest.raises(OperatorError):
+            last.call("CLUSTER", *command.format(last.core.myself.id).split(), timeout_ms=10_000)
+        first.call("CLUSTER", *command.format(first.core.myself.id).split())
+    wait_for(world, lambda: last.core.nodes[first.core.myself.id].owned & 1)
+
+
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_outdated_fix_takes_no_slot_that_has_got_an_owner(world: World) -> None:
+    nodes = remove_dead_owner(world)
+    with read_topology([nodes[0].address], world.access) as topology:
+        repairs = plan_repairs(topology)
+        [other] = (node for node in nodes if node.core.myself.id != repairs[0].owner)
+        other.call("CLUSTER", "ADDSLOTS", 0)
+        world.scheduler.sleep(0.5)
+        with pytest.raises(NodeRefused, match="already busy"):
+            fix_slots(topology, repairs, lambda _: None)
+    assert other.core.myself.owned & 1
 
 
 @simulated(topology="cluster", shards=1, replicas=4)

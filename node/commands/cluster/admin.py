@@ -228,9 +228,12 @@ def save_config(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 def _add(server: DataNode, client: Client, args: list[bytes], slots: list[int]) -> bytes:
     cluster = server.cluster
     checkpoint = _save_empty_slots(server, client, slots)
-    return cluster.run_when_answered(
-        client, args, lambda: admin.add_slots(cluster.core, slots, cluster.driver.now_ms()), checkpoint
-    )
+
+    def attempt() -> None:
+        admin.outrank_unseen_claims(cluster.core, slots, cluster.driver.now_ms(), may_wait=client.may_block)
+        admin.add_slots(cluster.core, slots, cluster.driver.now_ms())
+
+    return cluster.run_when_answered(client, args, attempt, checkpoint)
 
 
 def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Checkpoint:
@@ -378,6 +381,7 @@ def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> N
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
             raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
         admin.require_all_keys_imported(core, slot, now_ms)
+        admin.outrank_unseen_claims(core, [slot], now_ms, may_wait=client.may_block)
     admin.set_slot_node(core, slot, node_id, keys=server.keyspace.count_in_slot(slot), now_ms=now_ms)
 
 

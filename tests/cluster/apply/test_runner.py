@@ -47,6 +47,19 @@ def assert_refused(world: World, reason: str) -> None:
     assert not count_steps(world)
 
 
+@pytest.mark.parametrize("index", [1, 2])
+@simulated(topology="cluster", shards=2, replicas=2, is_sync=True, persistence="always")
+def test_primary_and_replica_of_one_shard_are_replaced(world: World, index: int) -> None:
+    for shard in world.list_shards():  # Which of the two is removed first depends on their IDs.
+        for node in (shard[index], shard[0]):
+            wipe(node)
+        for node in (shard[index], shard[0]):
+            node.start()
+        wait_for(world, lambda shard=shard: not shard[3 - index].data.state.is_replica)
+        start_runner(world, replace(spec_of(world.nodes, 2), replicas=2)).converge(timeout_s=60)
+        settle(world)
+
+
 @pytest.mark.parametrize(
     ("wiped", "stopped", "reason"),
     [

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -14,7 +15,7 @@ from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.model.effects import Send
-from pyredis_cluster.gossip.model.errors import ClusterError
+from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError
 from pyredis_cluster.gossip.model.member import NOFAILOVER
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 
@@ -32,6 +33,7 @@ FOREVER_MS = 1e9
 REFUSAL_MS = 1.0
 EPOCH_WAIT_MS = 10.0
 """How long `reshard` waits for its epoch."""
+ADD_ATTEMPTS = 20
 _RECORDS = (RumorKind.RECORD, RumorKind.NOTICE, RumorKind.DELTA)
 
 
@@ -314,9 +316,16 @@ def forget(stage: Stage, rest: str) -> None:
 
 
 def add(stage: Stage, rest: str) -> None:
-    """`add 0-99 at a` runs CLUSTER ADDSLOTSRANGE on a."""
+    """`add 0-99 at a` runs CLUSTER ADDSLOTSRANGE on a, which does nothing if no majority grants an epoch."""
     first, last, at = _match(r"(\d+)-(\d+) at (\w)", rest, "add 0-99 at a")
-    _operate(stage.node(at), lambda core, now_ms: admin.add_slots(core, range(int(first), int(last) + 1), now_ms))
+    slots, node = range(int(first), int(last) + 1), stage.node(at)
+    for _ in range(ADD_ATTEMPTS):
+        with suppress(AnswerPending):
+            admin.outrank_unseen_claims(_core(node), slots, node.clock(), may_wait=True)
+            _operate(node, lambda core, now_ms: admin.add_slots(core, slots, now_ms))
+            return
+        node.apply()
+        stage.simulation.run(STEP_MS)
 
 
 def reset(stage: Stage, rest: str) -> None:
