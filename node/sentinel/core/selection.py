@@ -215,9 +215,20 @@ def _list_contenders(group: Group) -> tuple[list[DataServer], bool]:
     related = [node for node in reporting if node.report.lineage.is_related(primary.lineage)]
     # 1. A detached replica lacks writes. 2. The primary restarts as its replica. That is no operator's choice.
     if (later := _list_later(group)) or not related or _has_lost_role(group.primary):
-        return later or reporting, True
+        return [*later, *_list_extending(group, later)] or reporting, True
     # The primary's last report may be old. If it was serving then, any failover since has been abandoned.
     return [node for node in related if not primary.lineage.split(node.report.lineage)[1]], not primary.is_primary
+
+
+def _list_extending(group: Group, later: list[DataServer]) -> list[DataServer]:
+    """Return the other replicas that have all the data of one of `later`, but have not asked the primary to yield."""
+    # 1. B has more than C, and is detached. 2. A restarts with less, and yields to C. 3. B's writes must be kept.
+    return [
+        node
+        for node in _list_reporting(group)
+        if node not in later and node is not group.primary and _is_willing(node)
+        if any(node.report.lineage.includes(each.report.replid, each.report.offset) for each in later)
+    ]
 
 
 def _has_failover(node: DataServer, rival: DataServer) -> bool:

@@ -124,6 +124,34 @@ def test_writes_of_a_stray_do_not_count_when_an_empty_primary_is_replaced(world:
     assert primary.call("KEYS", "*") == [b"later"]
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_detached_replica_with_the_latest_data_replaces_a_primary_that_yields(world: World, order: int) -> None:
+    primary, (lagging, detached) = world.data_nodes[0], world.data_nodes[1:][::order]
+    primary.call("SAVE")
+    old_files = deepcopy(primary.machine.disk.find("/data"))
+    primary.call("SET", "both", 1)
+    settle(world)
+    shut_down(lagging)
+    primary.call("SET", "latest", 1)
+    wait_for(world, lambda: detached.call("GET", "latest"))
+    for sentinel in world.sentinels:
+        sentinel.process.freeze()
+    detached.call("REPLICAOF", "NO", "ONE")
+    detached.call("SET", "stray", 1)
+    shut_down(detached)
+    kill(primary)
+    primary.machine.disk.root.entries["data"] = old_files
+    for node in (primary, lagging, detached):
+        start(world, node)
+    world.scheduler.sleep(1)
+    for sentinel in world.sentinels:
+        sentinel.process.thaw()
+    assert world.timeline.wait_for_line("+switch-master", 30)
+    settle(world)
+    assert primary.call("GET", "latest") == b"1"
+
+
 def lose_a_write(world: World, *, is_empty: bool = False) -> None:
     """Crash both servers, and start the primary without the key `later`."""
     primary, replica = world.data_nodes
