@@ -83,7 +83,7 @@ def test_shrinking_finds_the_minimal_subset() -> None:
 def test_failed_run_prints_the_replay_command_and_the_minimal_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(ClusterView, "majority", lambda self: 1)
+    monkeypatch.setattr(ClusterView, "majority", lambda self, others=0: 1)
     arguments = ["--seed", "3", "--minutes", "0.5", "--faults", "crashes=20,pauses=4", "--shrink", "30"]
     assert simulate.main(arguments) == 1
     out = capsys.readouterr().out
