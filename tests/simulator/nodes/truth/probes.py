@@ -14,6 +14,7 @@ from pyredis_cluster.node.execution.blocking import Blocking
 from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
+from pyredis_cluster.node.execution.memory.eviction import Eviction
 from pyredis_cluster.node.networking.reactor import Reactor
 from pyredis_cluster.node.persistence.aof.writer import AofWriter
 from pyredis_cluster.node.replication.replication import Replication
@@ -45,6 +46,7 @@ class Probes:
         self._wrap(Replayer, "apply", self._apply)
         self._wrap(Replication, "on_snapshot_loaded", self._replace_data)
         self._wrap(Journal, "append", self._observe_after)  # Expiry, eviction and purges are no commands.
+        self._wrap(Eviction, "evict", self._evict)
         self._wrap(Reactor, "_flush", self._observe_after)
         self._wrap(Reactor, "_before_send", self._write_aof)
         self._wrap(AofWriter, "sync", self._write_aof)  # The rest of the barrier may add entries to the journal.
@@ -103,6 +105,14 @@ class Probes:
         reply = self._run_atomically(copy, original, *args)
         self._truth.on_command(copy, Call(client, command, words, reply), self._calls[copy])
         return reply
+
+    def _evict(self, copy: Copy, original: Original, *args: Any) -> Any:
+        """Observe each eviction that precedes a command. Those are no part of it, so a replica may have only some."""
+        depth, copy.depth = copy.depth, copy.depth if self._calls[copy] else 0
+        try:
+            return original(*args)
+        finally:
+            copy.depth = depth
 
     def _complete(self, copy: Copy, original: Original, blocking: Blocking, client: Client, reply: bytes) -> None:
         if client.blocked is not None and not copy.depth:
