@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.errors import ResponseError
 from ..admin.topology import Member, Topology
 from ..errors import NodeRefused, OperatorError
 from .fix_plan import SlotRepair
-from .migrate_keys import CALL_TIMEOUT_MS, announce_owner, collect_keys, finish_slot, move_keys, open_slot
+from .migrate_keys import CALL_TIMEOUT_MS, announce_owner, collect_keys, move_slot
 
 # Slots per transaction. Each transaction costs one epoch and one write of nodes.conf.
 ASSIGN_SLOTS_MAX = 512
@@ -85,9 +85,7 @@ def _fix_slot(topology: Topology, repair: SlotRepair, outcome: FixOutcome, *, di
     if repair.finish_from is not None:
         source = topology.members[repair.finish_from]
         others = [primary for primary in topology.primaries if primary not in (source, owner)]
-        open_slot(slot, source, owner)
-        move_keys(slot, source, owner, outcome.count_keys, discard_hidden=discard_hidden)
-        finish_slot(slot, source, owner, others, outcome.count_keys)
+        move_slot(slot, source, owner, others, outcome.count_keys, discard_hidden=discard_hidden)
     for node_id in repair.collect_from:
         collect_keys(slot, topology.members[node_id], owner, outcome.count_keys, discard_hidden=discard_hidden)
     for node_id in repair.close:

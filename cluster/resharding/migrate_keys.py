@@ -26,15 +26,21 @@ KeysMovedCallback = Callable[[int], None]
 
 
 def move_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], on_keys_moved: KeysMovedCallback
+    slot: int,
+    source: Member,
+    target: Member,
+    others: Iterable[Member],
+    on_keys_moved: KeysMovedCallback,
+    *,
+    discard_hidden: bool = False,
 ) -> None:
     """Migrate a slot while it serves clients.
 
     `others` are the primaries to notify directly instead of by gossip. `on_keys_moved` is called with the number of
-    keys in each batch.
+    keys in each batch. See `migrate` for `discard_hidden`.
     """
     open_slot(slot, source, target)
-    finish_slot(slot, source, target, others, on_keys_moved)
+    finish_slot(slot, source, target, others, on_keys_moved, discard_hidden=discard_hidden)
 
 
 def open_slot(slot: int, source: Member, target: Member) -> None:
@@ -44,10 +50,16 @@ def open_slot(slot: int, source: Member, target: Member) -> None:
 
 
 def finish_slot(
-    slot: int, source: Member, target: Member, others: Iterable[Member], on_keys_moved: KeysMovedCallback
+    slot: int,
+    source: Member,
+    target: Member,
+    others: Iterable[Member],
+    on_keys_moved: KeysMovedCallback,
+    *,
+    discard_hidden: bool = False,
 ) -> None:
     """Migrate the remaining keys of an open slot and transfer its ownership."""
-    move_keys(slot, source, target, on_keys_moved)
+    move_keys(slot, source, target, on_keys_moved, discard_hidden=discard_hidden)
     # The target goes first. If it died after the others had been updated, the slot would have no owner.
     _take_slot(slot, target)
     announce_owner([slot], target.node_id, [source, *others])
