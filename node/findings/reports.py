@@ -25,7 +25,7 @@ def examine_node(name: str, info: Info, *, has_slots: bool, is_replica: bool) ->
     if error := info.get("cluster_set_aside_error"):
         yield Finding(
             Kind.SET_ASIDE_FAILED,
-            f"{name} may have writes that no other node has, and does not sync until it has saved them: {error}",
+            f"{name} may have writes that no other node has, and keeps them until it has saved them: {error}",
         )
     elif "sync_conflict" in info:
         conflict = describe_sync_conflict(info["master_host"], int(info["master_port"]))
@@ -71,8 +71,7 @@ def _examine_copy(name: str, info: Info, *, has_slots: bool) -> Iterator[Finding
     if paths := info.get("cluster_set_aside_files") or info.get("set_aside_files"):
         yield Finding(
             Kind.SET_ASIDE_COPY,
-            f"{name} may have had writes that no other node had when it was overwritten. "
-            f"Its data of that time is in {paths}",
+            f"{name} may have had writes that no other node had when it dropped them. Copies are in {paths}",
         )
     if paths := info.get("cluster_moved_keys_files"):
         yield Finding(

@@ -1,4 +1,4 @@
-"""Save a node's data before it is overwritten, if the data may have writes that no other copy has.
+"""Save a node's data before it is overwritten or deleted, if the data may have writes that no other copy has.
 
 1. Replica B has the latest writes, and is down. 2. The shard goes on from an older copy. 3. B returns, and gets a full
 sync. Without a set-aside copy, an operator could never get B's writes back.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
@@ -17,11 +17,13 @@ from typing import Final
 from ..host.files import list_matching, sync_path, temporary_rdb_path, write_snapshot_file
 from ..host.system import HOST
 from .fork import Child
+from .rdb.writer import write_snapshot
 from .snapshots import Persistence
 
 log = logging.getLogger("pyredis")
 
 FILES_MAX: Final = 3
+SLOT_FILES_MAX: Final = 16
 _LABEL: Final = r"[^-]*-\d+"
 """A label has exactly two fields, so that a copy of `b-dump.rdb` cannot pass for a copy of `dump.rdb`."""
 
@@ -29,8 +31,8 @@ _LABEL: Final = r"[^-]*-\d+"
 class SetAsideFiles:
     """The set-aside copies beside the RDB file.
 
-    The copies must not fill the disk, so a node keeps at most FILES_MAX. To make room, the node deletes the oldest copy
-    that is not the largest.
+    The copies must not fill the disk, so a node keeps at most FILES_MAX whole copies, and SLOT_FILES_MAX copies of
+    slots. To make room, the node deletes the oldest copy of that kind that is not the largest.
     """
 
     def __init__(self, persistence: Persistence) -> None:
@@ -62,7 +64,15 @@ class SetAsideFiles:
 
     def save_in_background(self, label: str) -> bool:
         """Like `save`, in a child. Repeat the call until it returns True or raises OSError."""
-        if self._is_saved(path := self._locate(label)):
+        return self._save_in_child(self._locate(label), self._persistence.snapshot)
+
+    def save_slots_in_background(self, unix_ms: int, slots: Sequence[int]) -> bool:
+        """Like `save_in_background`, for the keys of `slots`. The file has no position, as it is no whole copy."""
+        keyspace = self._persistence.context.keyspace
+        return self._save_in_child(self._locate(f"slots-{unix_ms}"), lambda: write_snapshot(keyspace, slots=slots))
+
+    def _save_in_child(self, path: PurePath, snapshot: Callable[[], Iterable[bytes]]) -> bool:
+        if self._is_saved(path):
             return True
         if self._has_child_failed:
             self._has_child_failed = False
@@ -71,7 +81,7 @@ class SetAsideFiles:
             write, on_exit = partial(write_snapshot_file, path, incremental_fsync=True), partial(self._on_exit, path)
             try:
                 self._child = self._persistence.fork_concurrently(
-                    "pyredis-set-aside", lambda _: self._persistence.snapshot(), write, on_exit
+                    "pyredis-set-aside", lambda _: snapshot(), write, on_exit
                 )
             except OSError as error:
                 self.error = error.strerror or str(error)
@@ -101,15 +111,17 @@ class SetAsideFiles:
 
     def _add(self, path: PurePath) -> None:
         log.warning(
-            "This node may have writes that its shard lacks. Its data was saved in %s. Recover any keys "
+            "This node may have writes that no other node has. Its data was saved in %s. Recover any keys "
             "that you need from that copy, and then delete it.",
             path,
         )
         self._paths.append(path)
-        while len(self.paths()) > FILES_MAX:
+        copies = [each for each in self.paths() if _is_of_slots(each) == _is_of_slots(path)]
+        while len(copies) > (SLOT_FILES_MAX if _is_of_slots(path) else FILES_MAX):
             # Otherwise a primary that keeps restarting empty would push out the one copy that matters.
-            largest = max(reversed(self._paths), key=_measure)
-            self._paths.remove(oldest := next(each for each in self._paths if each != largest))
+            largest = max(reversed(copies), key=_measure)
+            copies.remove(oldest := next(each for each in copies if each != largest))
+            self._paths.remove(oldest)
             log.warning(
                 "Deleting the set-aside copy %s. To keep the other copies for good, move them to another directory.",
                 oldest,
@@ -122,6 +134,10 @@ class SetAsideFiles:
         if (child := self._child) is not None:
             child.kill()
             child.wait()
+
+
+def _is_of_slots(path: PurePath) -> bool:
+    return path.name.startswith("set-aside-slots-")
 
 
 def _measure(path: PurePath) -> int:

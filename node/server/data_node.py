@@ -372,7 +372,7 @@ class DataNode(Server):
             self.users.superuser,
             shards,
         )
-        self.tasks.append(self._migrations.purge.run)
+        self.tasks += [self._migrations.purge.run, self._migrations.purge.run_saves]
         self.cron.append(self._migrations.cron)
 
     @property

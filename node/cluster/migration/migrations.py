@@ -82,7 +82,9 @@ class Migrations:
         """The jobs for which writes are paused."""
         self._promotion_check: ConvergenceCheck | None = None
         """After a promotion, leftover keys are purged once this check has confirmed the slot map."""
-        self.purge = SlotPurge(self.context, self.blocking, self.reactor, self.cluster, self.on_purge_progress)
+        self.purge = SlotPurge(
+            self.context, self.blocking, self.reactor, self.cluster, self.replication.set_aside, self.on_purge_progress
+        )
         self.checkpoints = Checkpoints(self.replication.persistence, self.replication.append_only, self._on_checkpoint)
         self._save_after_loss: Checkpoint | None = None
         """A save that began after this shard last lost a slot."""
@@ -265,8 +267,12 @@ class Migrations:
             self.blocking.check_conditions()
 
     def on_slots_lost(self, slots: Iterable[int]) -> None:
+        """Purge the keys of slots that this node no longer owns. Only a handoff shows that they are elsewhere."""
         self._save_after_loss = None
-        self.purge.add(slots)
+        handoffs = (each.job for each in self._outgoing.values() if each.job.state is JobState.HANDOFF)
+        moved = {slot for job in handoffs if self.cluster.is_owned_by(job.slots, job.target_id) for slot in job.slots}
+        self.purge.add_lost(slot for slot in slots if slot not in moved)
+        self.purge.add(sorted(moved))
 
     def advance_outgoing(self) -> None:
         """Wake the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
@@ -311,7 +317,7 @@ class Migrations:
 
         reply = start_when_empty()
         if reply is None:
-            self.purge.add(job.slots)
+            self.purge.add_lost(slot for slot in job.slots if not self.purge.has_pending([slot]))
             self.blocking.block_until(client, args, PURGE_TIMEOUT_MS, start_when_empty, lambda _: _NOT_PURGED.encode())
             return NO_REPLY
         return reply
@@ -507,4 +513,4 @@ class Migrations:
         self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
         if self._promotion_check is not None and self._promotion_check.is_reached():
             self._promotion_check = None
-            self.purge.add(self._keyspace.list_used_slots())
+            self.purge.add_lost(self._keyspace.list_used_slots())

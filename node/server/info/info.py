@@ -139,6 +139,8 @@ def _cluster(server: DataNode) -> Fields:
         fields |= server.cluster.durability.info_fields()
         fields |= health_fields(core, is_listening=server.bus.listening) | peer_fields(core)
         fields |= server.catalog.info_fields()
+        if error := server.migrations.purge.save_error:
+            fields["cluster_set_aside_error"] = error
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
         fields["cluster_has_persistence"] = int(server.append_only.is_node_persistent)
         fields["cluster_import_in_progress"] = int(server.context.expiry_rule.is_importing)

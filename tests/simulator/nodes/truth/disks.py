@@ -66,7 +66,7 @@ class Disks:
     def check_set_aside(self, copy: Copy, before: Candidates, shards: list[Shard]) -> None:
         """Require that "a node saves its copy before a full sync", unless no acknowledged write goes with that copy."""
         directory, _ = copy.node.machine.disk.split(f"{DATA_DIRECTORY}/")
-        files = [each for name, each in directory.synced_entries.items() if name.startswith("set-aside-")]
+        files = [each for name, each in directory.synced_entries.items() if re.match("set-aside-(?!slots)", name)]
         saved = [self._set_aside.setdefault(each.number, before) for each in files if isinstance(each, File)]
         # "A server without persistence syncs even if it cannot write the file."
         is_excused = not (copy.is_persistent or self._world.settings.is_cluster)

@@ -1,0 +1,110 @@
+"""A primary sets the keys of a slot aside before it deletes them, unless it has handed them off."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+from pyredis_cluster.gossip.model.slots import key_slot
+
+from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.world import Node, World
+from tests.support.simulated import simulated
+
+SLOT = key_slot(b"b")
+
+
+def read_copies(node: Node) -> list[bytes]:
+    return [bytes(file.data) for name, file in node.machine.disk.root.walk() if name.startswith("set-aside-")]
+
+
+def count_keys(node: Node) -> int:
+    """Unlike DBSIZE, also count the keys that await their purge."""
+    return sum(map(len, node.data.keyspace.databases))
+
+
+def take_by_force(node: Node, slot: int) -> None:
+    """Send the commands with which `redis-cli --cluster fix` assigns a slot."""
+    with node.connect() as connection:
+        connection.pipeline(
+            [
+                ("MULTI",),
+                ("CLUSTER", "DELSLOTS", slot),
+                ("CLUSTER", "ADDSLOTS", slot),
+                ("CLUSTER", "BUMPEPOCH"),
+                ("EXEC",),
+            ]
+        )
+
+
+@pytest.mark.parametrize("persistence", ["none", "always"])
+@simulated(topology="cluster", shards=2)
+def test_keys_of_a_slot_that_is_taken_by_force_are_set_aside(world: World, persistence: str) -> None:
+    owner, taker = world.nodes[:2]
+    owner.call("SET", "b", "precious")
+    owner.call("SET", "c", "still served")
+    take_by_force(taker, SLOT)
+    wait_for(world, lambda: count_keys(owner) == 1)
+    (copy,) = read_copies(owner)
+    assert b"precious" in copy and b"still served" not in copy
+    assert b"set-aside-slots-" in owner.call("INFO", "cluster")
+
+
+@pytest.mark.parametrize("event", ["restart", "failover"])
+@simulated(topology="cluster", shards=2, persistence="always")
+def test_stranded_keys_are_set_aside(world: World, event: str) -> None:
+    source, target = world.nodes[:2]
+    (replica,) = (node for node in world.nodes if node.core.myself.primary_id == target.core.myself.id)
+    source.call("SET", "b", "precious")
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
+    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)
+    for node in (source, target):
+        node.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+    settle(world)
+    if event == "restart":
+        target.machine.cut_power()
+        target.start()
+    else:
+        replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: count_keys(replica) == 0)
+    assert any(b"precious" in copy for node in (target, replica) for copy in read_copies(node))
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_keys_stay_until_they_can_be_set_aside(world: World) -> None:
+    owner, taker = world.nodes[:2]
+    owner.call("SET", "b", "precious")
+    owner.machine.can_fork = False
+    take_by_force(taker, SLOT)
+    world.scheduler.sleep(5)
+    assert count_keys(owner) == 1 and b"cluster_set_aside_error:\r\n" not in owner.call("INFO", "cluster")
+    owner.machine.can_fork = True
+    wait_for(world, lambda: count_keys(owner) == 0)
+    assert b"precious" in read_copies(owner)[0] and b"cluster_set_aside_error:\r\n" in owner.call("INFO", "cluster")
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_slots_that_are_taken_one_by_one_share_a_few_copies(world: World) -> None:
+    owner, taker = world.nodes[:2]
+    names = (b"key-%d-" % number for number in itertools.count())
+    keys = [*itertools.islice((key for key in names if owner.data.cluster.is_ours(key_slot(key))), 40)]
+    for key in keys:
+        owner.call("SET", key, "")
+    for slot in {*map(key_slot, keys)}:
+        take_by_force(taker, slot)
+        world.scheduler.sleep(0.2)
+    wait_for(world, lambda: count_keys(owner) == 0)
+    saved = b"".join(read_copies(owner))
+    assert [key for key in keys if key not in saved] == []
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@simulated(topology="cluster", shards=2)
+def test_migration_sets_nothing_aside(world: World, is_sync: bool) -> None:
+    source, target = world.nodes[:2]
+    source.call("SET", "b", "moved")
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.core.myself.id)
+    wait_for(world, lambda: count_keys(source) == 0)
+    world.scheduler.sleep(1)
+    assert not any(map(read_copies, world.nodes))
