@@ -52,7 +52,8 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
     primary = group.primary
     if primary.is_fresh and not all(map(group.find_node, primary.report.ahead)):
         return None
-    positions = _collect_positions(group, _find_trunk(group))
+    trunk = _find_trunk(group)
+    positions = _collect_positions(group, trunk)
     intact = _find_intact(group, positions, now_ms)
     nodes = {
         Copy(
@@ -70,7 +71,19 @@ def choose_replacement(group: Group, now_ms: int, *, is_forced: bool = False) ->
     # If the tail is lost in any case, priorities outrank offsets, as in Redis.
     if primary not in positions and not _list_later(group):
         candidates.sort(key=lambda copy: (0, copy.priority) if copy.is_intact else (1, 0))
-    return nodes[candidates[0]] if candidates else None
+    # 1. B is detached and flushed. 2. A fails. 3. C has as much of A's data as B had. It must not copy B.
+    servers = [nodes[copy] for copy in candidates]
+    strays = [node for node in servers if _is_stray(group, node, trunk)]
+    best_other = max((positions[node] for node in servers if node not in strays), default=None)
+    kept = (node for node in servers if node not in strays or best_other is None or positions[node] > best_other)
+    return next(kept, None)
+
+
+def _is_stray(group: Group, node: DataServer, history: Lineage) -> bool:
+    """Return whether a replica has left `history` because it was detached, or because it restarted as a primary."""
+    reached, own = node.report.lineage.split(history)
+    has_restarted = node is not group.primary and node.report.is_primary and has_cause(own[:1], Cause.START)
+    return reached > 0 and (has_cause(own[:1], Cause.MANUAL) or has_restarted)
 
 
 def _is_up(node: DataServer) -> bool:
@@ -180,6 +193,8 @@ class _Standing(NamedTuple):
     """How much it has of what this Sentinel has seen the primary serve. A data file may be older than that choice."""
     is_in_use: bool
     length: int
+    is_attached: bool
+    """Whether it is not a stray, whose own writes may have changed any key."""
 
 
 def _find_trunk(group: Group) -> Lineage:
@@ -197,6 +212,7 @@ def _find_trunk(group: Group) -> Lineage:
             served_offset=node.report.lineage.find_shared_offset(group.served),
             is_in_use=_is_in_use(group, node, rival),
             length=_measure_without_strays(group, node, rival),
+            is_attached=not _is_stray(group, node, rival.report.lineage),
         )
 
     best, *others = contenders or [group.primary]

@@ -152,6 +152,34 @@ def test_detached_replica_with_the_latest_data_replaces_a_primary_that_yields(wo
     assert primary.call("GET", "latest") == b"1"
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("primary_returns", ["never", "old", "empty"])
+@pytest.mark.parametrize("leaves_by", ["command", "restart"])
+@simulated(topology="sentinel", replicas=2, persistence="rdb")
+def test_flushed_stray_does_not_win_a_tie(world: World, leaves_by: str, primary_returns: str, order: int) -> None:
+    primary, (faithful, stray) = world.data_nodes[0], world.data_nodes[1:][::order]
+    if primary_returns == "old":
+        primary.call("SAVE")
+    primary.call("SET", "k", 1)
+    settle(world)
+    for sentinel in world.sentinels:
+        sentinel.process.freeze()
+    kill(primary)
+    if leaves_by == "command":
+        stray.call("REPLICAOF", "NO", "ONE")
+    else:
+        shut_down(stray)
+        stray.arguments = [*stray.arguments, "--replicaof", "no", "one"]
+        start(world, stray)
+    stray.call("FLUSHALL")
+    if primary_returns != "never":
+        start(world, primary)
+    for sentinel in world.sentinels:
+        sentinel.process.thaw()
+    assert world.timeline.wait_for_line("+switch-master", 30)
+    assert not faithful.data.state.is_replica and faithful.call("GET", "k") == b"1"
+
+
 def lose_a_write(world: World, *, is_empty: bool = False) -> None:
     """Crash both servers, and start the primary without the key `later`."""
     primary, replica = world.data_nodes
