@@ -17,7 +17,7 @@ from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode,
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import drop_moves
-from .ownership.key_migration import ANY_SLOT
+from .ownership.key_migration import ANY_SLOT, MOVING_ELSEWHERE
 
 SETSLOT_ON_REPLICA = "SETSLOT only with masters"
 """The tools recognize this error of Redis by its words."""
@@ -431,6 +431,8 @@ def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> No
         keys = core.key_migration.count_keys_at(node, slot)
         if keys is None:
             raise AnswerPending(f"Node {node.id} has not confirmed that hash slot {slot} is empty, try again later")
+        if keys == MOVING_ELSEWHERE:
+            raise ClusterError(f"Can't take hashslot {slot} while node {node.id} is migrating it to another node")
         if keys:
             raise ClusterError(
                 f"Can't take hashslot {slot} while node {node.id} still holds {keys} keys for it. Migrate the keys of "

@@ -25,6 +25,8 @@ from .slot_handoff import SlotHandoff
 
 ANY_SLOT: Final = SLOT_COUNT
 """Asks for the number of keys in all slots."""
+MOVING_ELSEWHERE: Final = 2**48
+"""The answer in place of a number of keys, if the slot is migrating to a third shard, which may have its keys."""
 REPEAT_MS: Final = 50.0
 QUERY_TIMEOUT_MS: Final = 1000.0
 
@@ -91,6 +93,9 @@ class KeyMigration:
         slot, nonce = message.body
         if not self._replication.loading():
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
+            target = self._slot_map.migrating.get(slot)
+            if target is not None and not target.failed and target.record.shard_id != sender.record.shard_id:
+                keys = MOVING_ELSEWHERE
             self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
 
     def on_answer(self, sender: ClusterNode, message: Message) -> None:
