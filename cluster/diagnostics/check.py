@@ -268,6 +268,14 @@ def find_stalled_slots(topology: Topology) -> set[int]:
     return stalled
 
 
+def find_abandoned_slots(topology: Topology, repairs: Sequence[SlotRepair]) -> list[int]:
+    """Return the unowned slots that `repairs` assign empty, if an unreachable or removed node may have their keys."""
+    has_removals = any(each.info.get("cluster_removed_nodes", "0") != "0" for each in topology.members.values())
+    if not has_removals and all(each.view.primary_id for each in topology.unreachable.values()):
+        return []
+    return [repair.slot for repair in repairs if repair.is_vacant and repair.slot not in topology.owners]
+
+
 def find_stranded_replica(topology: Topology, slots: Sequence[int]) -> Member | None:
     """Return a replica that has keys in `slots` but no reachable primary. Reassigning them would discard its keys."""
     primary_ids = {primary.node_id for primary in topology.primaries}

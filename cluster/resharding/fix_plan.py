@@ -34,6 +34,7 @@ class SlotRepair:
         finish_from: The source of an interrupted migration to finish.
         collect_from: The nodes whose keys move to the owner.
         close: The nodes that get CLUSTER SETSLOT STABLE.
+        is_vacant: Whether no reachable primary claims the slot, has it open or has keys in it.
     """
 
     slot: int
@@ -43,6 +44,7 @@ class SlotRepair:
     finish_from: str | None = None
     collect_from: tuple[str, ...] = ()
     close: tuple[str, ...] = ()
+    is_vacant: bool = False
 
     @property
     def only_closes(self) -> bool:
@@ -69,7 +71,8 @@ def plan_fix(primaries: Iterable[PrimaryState], owned_elsewhere: frozenset[int])
         owners.append(min(slot_counts, key=lambda node_id: (slot_counts[node_id], node_id)))
         slot_counts[owners[-1]] += 1
     repairs += (
-        SlotRepair(slot, "has no owner", owner, True) for slot, owner in zip(vacant, sorted(owners), strict=True)
+        SlotRepair(slot, "has no owner", owner, assign=True, is_vacant=True)
+        for slot, owner in zip(vacant, sorted(owners), strict=True)
     )
     return sorted(repairs, key=lambda repair: repair.slot)
 

@@ -19,7 +19,14 @@ from ...admin.persistence import list_move_losses
 from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, reshard_plan
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
-from ...diagnostics.check import find_outage, find_stalled_slots, find_stranded_replica, format_slots, plan_repairs
+from ...diagnostics.check import (
+    find_abandoned_slots,
+    find_outage,
+    find_stalled_slots,
+    find_stranded_replica,
+    format_slots,
+    plan_repairs,
+)
 from ...diagnostics.render import format_bytes
 from ...diagnostics.slot_load import (
     CPU_SAMPLE_S,
@@ -451,6 +458,9 @@ def _list_repair_losses(topology: Topology, repairs: Sequence[SlotRepair]) -> It
     if lost := [slot for slot in given_up if slot in stalled or topology.owners.get(slot) in topology.unreachable]:
         problem = f"the keys that unreachable nodes have in slots {format_slots(lost)} would be lost"
         yield Loss(Risk.DATA, problem, "Start those nodes")
+    if abandoned := find_abandoned_slots(topology, repairs):
+        problem = f"any keys that an unreachable or removed node has in slots {format_slots(abandoned)} would be lost"
+        yield Loss(Risk.DATA, problem, "Start their last owner")
     if topology.is_sync and not all(repair.only_closes for repair in repairs):
         yield unsafe_in_sync_mode("these repairs assign slots without a vote or move keys with MIGRATE")
 

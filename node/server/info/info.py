@@ -142,6 +142,7 @@ def _cluster(server: DataNode) -> Fields:
         if error := server.migrations.purge.save_error:
             fields["cluster_set_aside_error"] = error
         fields["cluster_moved_keys_files"] = ",".join(map(str, server.migrations.moved_keys.kept_paths()))
+        fields["cluster_removed_nodes"] = sum(map(core.removals.is_removed, core.removals.entries))
         fields["cluster_has_persistence"] = int(server.append_only.is_node_persistent)
         fields["cluster_import_in_progress"] = int(server.context.expiry_rule.is_importing)
     return fields

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import socket
 import time
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,28 @@ def test_fix_gives_up_a_primary_only_with_the_flag_and_while_it_is_down(monkeypa
     assert "kept" in succeed("call", "get", "b")
     succeed("stop", port)
     succeed(*fix, "--yes", "--allow-data-loss")
+
+
+def has_unowned_slots(port: int) -> bool:
+    with redis.Redis(port=port) as client:
+        return client.cluster("INFO")["cluster_slots_assigned"] != "16384"
+
+
+@pytest.mark.parametrize("slip", ["released", "removed"])
+def test_fix_gives_up_the_unowned_slots_of_an_absent_node_only_with_the_flag(slip: str) -> None:
+    create("--nodes", 3, "--replicas", 0)
+    owner, other, _ = (node.port for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes)
+    succeed("call", "set", "b", "kept")
+    with redis.Redis(port=owner) as first, redis.Redis(port=other) as second:
+        if slip == "released":
+            first.cluster("DELSLOTS", 3300)
+        else:
+            second.config_set("cluster-allow-data-loss", "yes")
+            second.cluster("FORGET", first.cluster("MYID"))
+        for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[1:]:
+            wait_until(partial(has_unowned_slots, node.port), "a slot has no owner")
+    succeed("stop", owner)
+    assert "unreachable or removed node" in fail("fix", "--yes")
 
 
 @pytest.mark.parametrize("options", [("--nodes", 2), ("--standalone",)])

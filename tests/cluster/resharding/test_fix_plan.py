@@ -87,7 +87,7 @@ def test_an_uncovered_slot_goes_to_the_node_with_its_keys() -> None:
 
 def test_an_uncovered_empty_slot_goes_to_the_node_with_the_fewest_slots() -> None:
     repairs = plan_fix([primary("a", rest=ALL_BUT_SLOT), primary("b")], frozenset())
-    assert repairs == [SlotRepair(SLOT, "has no owner", "b", assign=True)]
+    assert repairs == [SlotRepair(SLOT, "has no owner", "b", assign=True, is_vacant=True)]
 
 
 def test_claimant_with_more_keys_keeps_the_slot() -> None:
