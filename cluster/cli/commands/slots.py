@@ -460,7 +460,7 @@ def _list_repair_losses(topology: Topology, repairs: Sequence[SlotRepair]) -> It
         yield Loss(Risk.DATA, problem, "Start those nodes")
     if abandoned := find_abandoned_slots(topology, repairs):
         problem = f"any keys that an unreachable or removed node has in slots {format_slots(abandoned)} would be lost"
-        yield Loss(Risk.DATA, problem, "Start their last owner")
+        yield Loss(Risk.DATA, problem, "Start their last owner, and add it with CLUSTER MEET if it was removed")
     if topology.is_sync and not all(repair.only_closes for repair in repairs):
         yield unsafe_in_sync_mode("these repairs assign slots without a vote or move keys with MIGRATE")
 
