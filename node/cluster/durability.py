@@ -283,10 +283,10 @@ class Durability:
             self._core.copies.announce()
         self.driver.apply_effects_soon()
 
-    def replica_identity(self) -> bytes:
+    def replica_identity(self) -> tuple[str, int, int]:
         """Return the value of REPLCONF cluster-replica: this node's ID, its incarnation and its highest epoch."""
         registry = self._core.durability
-        return b"%b %d %d" % (self._core.myself.id.encode(), registry.incarnation, registry.highest_epoch())
+        return self._core.myself.id, registry.incarnation, registry.highest_epoch()
 
     def admit_replica(self, client: Client, args: list[bytes], node_id: str, epoch: int) -> bytes:
         """Reply to REPLCONF cluster-replica, once syncing from this node cannot lose a committed write."""

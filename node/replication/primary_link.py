@@ -134,6 +134,8 @@ class PrimaryLink(Owner):
         """The ID of the cluster node that is expected at the address, or ""."""
         self._shard = replication.hooks.shard if node_id else None
         self.state = LinkState.DOWN
+        self.announced_incarnation: int | None = None
+        """What this cluster replica has told its primary on the current connection."""
         self.down_since_ms = self._clock.monotonic_ms
         self.client = self._replication.hooks.create_replay_client()
         self.client.peer = f"{host}:{port}".encode()
@@ -233,7 +235,8 @@ class PrimaryLink(Owner):
         if self.node_id:
             yield [b"REPLCONF", b"cluster-node-id", self.node_id.encode()]
         if self._shard:
-            yield [b"REPLCONF", b"cluster-replica", self._shard.replica_identity()]
+            own_id, self.announced_incarnation, epoch = self._shard.replica_identity()
+            yield [b"REPLCONF", b"cluster-replica", f"{own_id} {self.announced_incarnation} {epoch}".encode()]
         own_port = config.tls_port if config.tls_replication and config.tls_port else config.port
         yield [b"REPLCONF", b"listening-port", b"%d" % (config.replica_announce_port or own_port)]
         if config.replica_announce_ip:
@@ -557,6 +560,7 @@ class PrimaryLink(Owner):
             self.transfer.drop()
             self.transfer = None
         self._resume_ms = 0
+        self.announced_incarnation = None
         self._replication.clients.pop(self.client.id, None)
         self.state = _TRANSITIONS.move(self.state, LinkState.DOWN)
         self._partial_line = b""

@@ -80,7 +80,7 @@ class Shard(Protocol):
     def on_link_closed(self, node_id: str) -> None: ...
 
     # On a replica
-    def replica_identity(self) -> bytes: ...
+    def replica_identity(self) -> tuple[str, int, int]: ...
     def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> bool: ...
     def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None: ...
     def announce_copy(self) -> None: ...
@@ -138,7 +138,6 @@ class Replication:
         self.has_synced = False
         """Whether this process has ever been in sync with a primary."""
         self._origin: _Origin | None = None
-        self._incarnation = 0
         self._data_loaded = False
         config = self._config
         config.on_change("repl-backlog-size", self._resize_backlog)
@@ -232,11 +231,10 @@ class Replication:
         was_synchronous, self._state.is_synchronous = self._state.is_synchronous, is_synchronous
         if is_synchronous != was_synchronous:
             self.update_admission_checks()
-        before, self._incarnation = self._incarnation, incarnation
-        if self.link is not None and self.link_up:
-            if before != incarnation:
+        if self.link is not None:
+            if self.link.announced_incarnation not in (None, incarnation):
                 self.link.disconnect("this node has changed shards")
-            elif is_synchronous and not was_synchronous:
+            elif self.link_up and is_synchronous and not was_synchronous:
                 self.link.acknowledge()
 
     # Role changes

@@ -13,7 +13,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.errors import NodeRefused
 
-from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.script import run_inside, settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.processes import wait_until
 from tests.support.simulated import simulated
@@ -167,3 +167,21 @@ def test_deleted_snapshot_is_saved_again(processes: SimulatedProcesses, is_loade
     node.kill()
     node.start()
     assert node.call("GET", "k") == b"precious"
+
+
+@simulated(topology="cluster", replicas=2, is_sync=True, directives={"repl-diskless-sync-delay": 2})
+def test_replica_that_corrects_its_shard_during_a_sync_becomes_intact(world: World) -> None:
+    replica = write_to_shard(world)[1]
+    replica.machine.cut_power()
+    wait_for(world, lambda: not replica.is_running)
+    replica.start()
+    wait_for(world, lambda: replica.is_ready)
+    world.scheduler.sleep(0.5)
+    assert not replica.data.replication.link_up
+
+    def correct_shard() -> None:  # The primary has never heard of the wrong one.
+        with replica.data.cluster.driver.changing() as core:
+            core.durability.on_shard_changed(core.myself, "f" * 40)
+
+    run_inside(world, replica, correct_shard)
+    wait_for(world, replica.core.durability.is_intact)
