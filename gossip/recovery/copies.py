@@ -137,6 +137,10 @@ class Copies:
         """
         return self._keeper is not None and self._keeper[0].boot == self._keeper[1] and _is_answering(self._keeper[0])
 
+    def withdraw_release(self) -> None:
+        """Record that this copy also has keys that the keeper lacks."""
+        self._keeper = None
+
     def on_aof_changed(self, *, has_aof: bool) -> None:
         self.has_aof = has_aof
         self._outbox.persist_lazily()

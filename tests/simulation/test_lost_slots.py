@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 
 import pytest
+from pyredis_cluster.gossip.model.slot_set import ranges
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.simulator.nodes.script import settle, wait_for
@@ -37,6 +38,14 @@ def take_by_force(node: Node, slot: int) -> None:
         )
 
 
+def strand_key(source: Node, target: Node) -> None:
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
+    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)
+    for node in (source, target):
+        node.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+
+
 @pytest.mark.parametrize("persistence", ["none", "always"])
 @simulated(topology="cluster", shards=2)
 def test_keys_of_a_slot_that_is_taken_by_force_are_set_aside(world: World, persistence: str) -> None:
@@ -56,11 +65,7 @@ def test_stranded_keys_are_set_aside(world: World, event: str) -> None:
     source, target = world.nodes[:2]
     (replica,) = (node for node in world.nodes if node.core.myself.primary_id == target.core.myself.id)
     source.call("SET", "b", "precious")
-    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
-    source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
-    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)
-    for node in (source, target):
-        node.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
+    strand_key(source, target)
     settle(world)
     if event == "restart":
         target.machine.cut_power()
@@ -108,3 +113,24 @@ def test_migration_sets_nothing_aside(world: World, is_sync: bool) -> None:
     wait_for(world, lambda: count_keys(source) == 0)
     world.scheduler.sleep(1)
     assert not any(map(read_copies, world.nodes))
+
+
+@pytest.mark.parametrize("slot_was", ["taken", "stranded", "empty"])
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_primary_that_hands_off_its_last_slots_sets_its_other_keys_aside(world: World, slot_was: str) -> None:
+    first, second = world.nodes
+    leaving, staying = (second, first) if slot_was == "stranded" else (first, second)
+    if slot_was != "empty":
+        first.call("SET", "b", "precious")
+    if slot_was == "stranded":
+        strand_key(first, second)
+    else:
+        first.machine.can_fork = False
+        take_by_force(second, SLOT)
+        world.scheduler.sleep(3.5)  # The next attempt to save is seconds away.
+        first.machine.can_fork = True
+    leaving.call("SET", "a" if leaving is second else "c", "moved")
+    bounds = itertools.chain.from_iterable(ranges(leaving.core.myself.owned))
+    leaving.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", staying.core.myself.id)
+    wait_for(world, lambda: leaving.data.replication.link_up)
+    assert [b"precious" in copy for copy in read_copies(leaving)] == [True] * (slot_was != "empty")

@@ -269,10 +269,13 @@ class Migrations:
     def on_slots_lost(self, slots: Iterable[int]) -> None:
         """Purge the keys of slots that this node no longer owns. Only a handoff shows that they are elsewhere."""
         self._save_after_loss = None
-        handoffs = (each.job for each in self._outgoing.values() if each.job.state is JobState.HANDOFF)
-        moved = {slot for job in handoffs if self.cluster.is_owned_by(job.slots, job.target_id) for slot in job.slots}
+        moved = self._find_handed_off_slots()
         self.purge.add_lost(slot for slot in slots if slot not in moved)
         self.purge.add(sorted(moved))
+
+    def _find_handed_off_slots(self) -> set[int]:
+        handoffs = (each.job for each in self._outgoing.values() if each.job.state is JobState.HANDOFF)
+        return {slot for job in handoffs if self.cluster.is_owned_by(job.slots, job.target_id) for slot in job.slots}
 
     def advance_outgoing(self) -> None:
         """Wake the outgoing jobs that were waiting for the voters to reserve or confirm an epoch."""
@@ -490,11 +493,15 @@ class Migrations:
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
+        moved = self._find_handed_off_slots()
         for outgoing in self._outgoing_to_end():
             if outgoing.job.state is not JobState.HANDOFF or self._state.is_replica:
                 outgoing.fail(reason)
         self._abort_incoming(reason)
         if self._state.is_replica:
+            # 1. A has stranded keys. 2. A hands off its last slots, and follows their target, which lacks those keys.
+            if moved and not all(map(self.purge.has_copy, {*self._keyspace.list_used_slots()} - moved)):
+                self.cluster.core.copies.withdraw_release()
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
             self._tracked.clear()

@@ -87,6 +87,10 @@ class SlotPurge:
         """Return whether any of `slots` is still queued."""
         return bool(self._slots) and any(slot in self._slots for slot in reversed(slots))  # Purged last.
 
+    def has_copy(self, slot: int) -> bool:
+        """Return whether `slot` is queued, and its keys are on another node or have been set aside."""
+        return slot in self._slots and slot not in self._unsaved and slot not in self._saving
+
     def run_slice(self) -> bool:
         """Delete keys for up to TIME_SLICE_NS, and return whether there were any."""
         if self.context.state.is_loading or self.context.expiry_rule.is_halted:
@@ -99,7 +103,7 @@ class SlotPurge:
         removed = False
         for slot in [*self._slots]:
             while database := next((each for each in keyspace.databases if len(each.keys_in_slot(slot))), None):
-                if not cluster.is_foreign(slot) or slot in self._unsaved or slot in self._saving:
+                if not (cluster.is_foreign(slot) and self.has_copy(slot)):
                     break
                 keys = [*islice(database.keys_in_slot(slot), KEYS_PER_DEL)]
                 for key in keys:
