@@ -289,8 +289,9 @@ def _try_start_snapshots(
 
 
 def _choose_source(topology: Topology, primary: Member) -> Member:
-    """Return the node to take a shard's snapshot from: a synced replica, or else the primary."""
-    return next((replica for replica in topology.replicas_of(primary.node_id) if replica.link_up), primary)
+    """Return the node to take a shard's snapshot from: a synced, read-only replica, or else the primary."""
+    replicas = topology.replicas_of(primary.node_id)
+    return next((each for each in replicas if each.link_up and each.info.get("slave_read_only") != "0"), primary)
 
 
 def _save(started: Sequence[ShardSnapshot], writer: Writer, on_progress: ProgressCallback) -> tuple[ShardFile, ...]:
