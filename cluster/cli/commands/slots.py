@@ -461,6 +461,9 @@ def _list_repair_losses(topology: Topology, repairs: Sequence[SlotRepair]) -> It
     if abandoned := find_abandoned_slots(topology, repairs):
         problem = f"any keys that an unreachable or removed node has in slots {format_slots(abandoned)} would be lost"
         yield Loss(Risk.DATA, problem, "Start their last owner, and add it with CLUSTER MEET if it was removed")
+    if shared := [repair.slot for repair in repairs if repair.collect_from and repair.slot not in topology.owners]:
+        problem = f"several nodes have keys in unowned slots {format_slots(shared)}, so clients could get old values"
+        yield Loss(Risk.DATA, problem, "Send CLUSTER ADDSLOTS to their last owner")
     if topology.is_sync and not all(repair.only_closes for repair in repairs):
         yield unsafe_in_sync_mode("these repairs assign slots without a vote or move keys with MIGRATE")
 

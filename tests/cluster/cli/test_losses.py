@@ -62,6 +62,29 @@ def test_fix_gives_up_the_unowned_slots_of_an_absent_node_only_with_the_flag(sli
     assert "unreachable or removed node" in fail("fix", "--yes")
 
 
+def test_fix_chooses_between_two_holders_of_an_unowned_slot_only_with_the_flag() -> None:
+    create("--nodes", 2, "--replicas", 0)
+    ports = [node.port for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes]
+    with redis.Redis(port=ports[0]) as first, redis.Redis(port=ports[1]) as second:
+        first.set("b", "new")
+        second.cluster("SETSLOT", 3300, "IMPORTING", first.cluster("MYID"))
+        second.pipeline(transaction=False).execute_command("ASKING").set("b", "old").execute()
+        first.cluster("DELSLOTS", 3300)
+    wait_until(partial(has_unowned_slots, ports[1]), "the slot has no owner")
+    assert "several nodes have keys" in fail("fix", "--yes")
+
+
+def test_backup_does_not_copy_a_writable_replica() -> None:
+    create("--nodes", 2, "--replicas", 1)
+    succeed("call", "set", "b", "precious")
+    with redis.Redis(port=LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[1].port) as replica:
+        wait_until(replica.dbsize, "the replica has the key")
+        replica.config_set("replica-read-only", "no")
+        replica.flushall()
+    succeed("backup", "saved")
+    assert b"precious" in Path("saved/shard-0.rdb").read_bytes()
+
+
 @pytest.mark.parametrize("options", [("--nodes", 2), ("--standalone",)])
 def test_destroy_shows_the_number_of_keys(options: tuple[object, ...]) -> None:
     create(*options, "--password", "secret")
