@@ -45,6 +45,8 @@ class Disks:
     def __init__(self, world: World, running: dict[object, Copy]) -> None:
         self._world = world
         self._former_owners: dict[int, Shard] = {}
+        self._unserved: dict[int, Shard] = {}
+        """The slots that a shard has claimed in an atomic migration, and has not been allowed to serve yet."""
         self._running = running
         self._saving: dict[Copy, Version] = {}
         self._set_aside: dict[int, Candidates] = {}
@@ -139,10 +141,21 @@ class Disks:
     def on_saved(copy: Copy) -> None:
         copy.promise.raise_to(copy.lowest, is_synced=True)
 
+    def observe_releases(self, leader: Copy) -> None:
+        """Note the claims that have taken effect. A claimant may hear of an override before the oracle sees that."""
+        core = leader.data.cluster.core
+        served = core.myself.owned & ~core.slot_map.unreleased
+        self._unserved = {
+            slot: shard for slot, shard in self._unserved.items() if not (shard is leader.shard and served >> slot & 1)
+        }
+
     def on_handoff(self, slot: int, source: Copy, target: Copy, *, is_atomic: bool) -> None:
         """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
         former, self._former_owners[slot] = self._former_owners.get(slot, target.shard), source.shard
-        if former is target.shard and source.data.cluster.core.slot_map.unreleased >> slot & 1:
+        was_unserved = self._unserved.pop(slot, None) is source.shard
+        if is_atomic:
+            self._unserved[slot] = target.shard
+        if former is target.shard and (was_unserved or source.data.cluster.core.slot_map.unreleased >> slot & 1):
             return  # No key has moved: the slot's owner has overridden a claim that never took effect.
         earlier = (self._before_handoff.get(job.name) for job in _list_handoffs(source) if slot in job.slots)
         head, promise = target.lowest, next(earlier, None) or source.promise

@@ -303,6 +303,7 @@ class Truth:
                 next(moves, ROOT).acknowledge()
             leader.shard.imports[slot] = head
             self._disks.on_handoff(slot, source.leader, leader, is_atomic=is_atomic)
+        self._disks.observe_releases(leader)
 
     def on_proposed(self, copy: Copy, sync_set: SyncSet) -> None:
         copy.proposal, copy.shard.proposals[copy, sync_set] = sync_set, None
