@@ -130,9 +130,9 @@ soak: build/compiled/.built ## Simulate many clusters [FIRST=, SEEDS=, MINUTES=,
 measure: build/compiled/.built ## Regenerate docs/reference/failure-detection.md [ARGS="--sizes 6 30"]
 	$(RUN_SIMULATOR).measure docs/reference $(ARGS)
 
-PYTHONS ?= 3.11 3.12 3.13 3.14
+PYTHONS ?= 3.14 3.15
 
-release: $(BIN)/.test ## Build and test the wheels and the sdist in dist/ [PYTHONS="3.12 3.13", STEP=check]
+release: $(BIN)/.test ## Build and test the wheels and the sdist in dist/ [PYTHONS=3.15, STEP=check]
 	$(PIP) 'auditwheel>=6' build patchelf twine ziglang
 	$(BIN)/python deploy/release.py $(STEP) --pythons $(PYTHONS)
 
@@ -143,8 +143,8 @@ clean: ## Delete all build products and the virtual environment
 
 # An interrupted attempt, or one without python3-venv, leaves bin/python but no working pip.
 $(BIN)/pip:
-	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit( \
-		"Python %d.%d is too old. Choose 3.11 or later, as in: make test PYTHON=python3.12" % sys.version_info[:2])'
+	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 14) or sys.exit( \
+		"Python %d.%d is too old. Choose 3.14 or later, as in: make test PYTHON=python3.15" % sys.version_info[:2])'
 	@rm -rf $(VENV)/lib/*/site-packages/pip-*.dist-info
 	$(PYTHON) -m venv $(VENV)
 
@@ -156,17 +156,12 @@ $(BIN)/.runtime: $(BUILD_INPUTS) constraints.txt | $(BIN)/pip
 # A virtual environment holds absolute paths, so a checkout that was renamed or copied needs a new one.
 ifeq ($(shell test -s $(BIN)/.runtime && IFS= read -r origin < $(BIN)/.runtime && test "$$origin" != "$$(pwd -P)" && echo moved),moved)
 .PHONY: remove-venv
-$(BIN)/pip $(BIN)/.runtime $(BIN)/.pip: remove-venv
+$(BIN)/pip $(BIN)/.runtime: remove-venv
 remove-venv:
 	rm -rf $(VENV)
 endif
 
-# Dependency groups need a newer pip than Python 3.11 and 3.12 come with.
-$(BIN)/.pip: constraints.txt | $(BIN)/.runtime
-	$(PIP) --constraint constraints.txt pip
-	touch $@
-
-$(addprefix $(BIN)/.,test interop lint docs fuzz bench): $(BIN)/.%: $(BIN)/.runtime $(BIN)/.pip
+$(addprefix $(BIN)/.,test interop lint docs fuzz bench): $(BIN)/.%: $(BIN)/.runtime
 	$(PIP) --constraint constraints.txt --group $*
 	touch $@
 
@@ -180,7 +175,7 @@ build/compiled/.built: $(BIN)/.lint $(shell find gossip tests/simulator -name '*
 
 build/traffic/.recorded: scripts/record_traffic.py | build/redis-8/bin/redis-server
 	$(PYTHON) -m venv build/traffic/venv
-	build/traffic/venv/bin/pip install --quiet bullmq==3.4.4 celery==5.7.0 django==5.2.20 hiredis packaging rq==3.1.0
+	build/traffic/venv/bin/pip install --quiet bullmq==3.4.4 celery==5.7.0 django==6.1.4 hiredis packaging rq==3.1.0
 	build/traffic/venv/bin/python $< build/redis-8/bin/redis-server build/traffic
 	touch $@
 
@@ -189,7 +184,7 @@ build/newest/.installed: $(BUILD_INPUTS) constraints.txt | build/pythons/$(lastw
 	$(@D)/bin/pip install --quiet --constraint constraints.txt -e '.[all]'
 	touch $@
 
-build/old-releases/.installed: | $(BIN)/.pip
+build/old-releases/.installed: | $(BIN)/.runtime
 	$(PIP) --target $(@D)/fastapi 'fastapi==0.115.*'
 	for each in redis==4.5.1 redis==4.5.5 rq==1.11.1 fastapi-limiter==0.1.5 fastapi-limiter==0.1.6 async-timeout pytest-asyncio; do \
 		$(PIP) --no-deps --target $(@D)/$$each $$each || exit; done

@@ -3,8 +3,6 @@
 The routing core uses its own hierarchy (`protocol.errors`) so that nodes can use it without importing redis-py.
 """
 
-from __future__ import annotations
-
 from redis import exceptions as redis_exceptions
 from redis.connection import DefaultParser
 

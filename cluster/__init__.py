@@ -12,8 +12,6 @@ with ClusterClient("127.0.0.1", 7000) as client:
 ```
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

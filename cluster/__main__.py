@@ -1,7 +1,5 @@
 """The entry point of `pyredis-cluster` and `python -m pyredis_cluster`."""
 
-from __future__ import annotations
-
 import gc
 
 from ._util import interrupts

@@ -1,7 +1,5 @@
 """Errors of the command line and the testing package. Each message is complete and can be printed as it is."""
 
-from __future__ import annotations
-
 
 class OperatorError(Exception):
     """An administrative operation failed. The base class of the other errors in this module."""

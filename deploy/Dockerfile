@@ -2,7 +2,7 @@
 # It expects the secrets of docs/guides/deployment.md in /etc/pyredis. For any other node, use --entrypoint pyredis-node.
 # A SIGTERM in about the first 20 ms is lost, before process 1 can handle it. `docker run --init` shortens that window.
 # This file has been built by podman, but never by the Docker engine.
-FROM python:3.14-slim AS build
+FROM python:3.15-slim AS build
 # pip builds the C extension if it finds a compiler, and silently skips it otherwise.
 RUN apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev
 WORKDIR /source
@@ -16,7 +16,7 @@ RUN python -m venv /opt/pyredis && /opt/pyredis/bin/pip install --no-cache-dir '
 RUN /opt/pyredis/bin/python -c "import pyredis_cluster.node.server.data_node; \
     from pyredis_cluster.node.native.binding import native, describe_extension; assert native, describe_extension()"
 
-FROM python:3.14-slim
+FROM python:3.15-slim
 RUN useradd --system --uid 10001 --home-dir /data --create-home pyredis
 COPY --from=build /opt/pyredis /opt/pyredis
 COPY deploy/conf/cluster-node.conf deploy/start-node.sh /opt/pyredis/

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.14", "3.15")
 INSTALLED_PYTHONS = ROOT / "build" / "pythons"
 """Where `make pythons` installs the interpreters."""
 MACHINES = ("x86_64", "aarch64")
@@ -67,7 +67,7 @@ def find_pythons(versions: list[str]) -> dict[str, str]:
         names = ", ".join(f"python{version}" for version in missing)
         raise ReleaseError(
             f"cannot find {names} with C headers. Run `make pythons` or `uv python install {' '.join(missing)}`, "
-            "or choose other versions with PYTHONS='3.11 3.12'."
+            "or choose other versions with PYTHONS=3.15."
         )
     return found
 

@@ -1,7 +1,5 @@
 """Tests that release.py runs against an installed wheel or source distribution, outside the source tree."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -4,8 +4,6 @@ Each function validates its arguments before it changes the core, and raises Clu
 applies the effects afterwards, and passes in any facts about the dataset.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from ipaddress import ip_address

@@ -8,8 +8,6 @@ The core builds the components, each from earlier ones, routes inputs to them an
 knows the core.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from math import inf

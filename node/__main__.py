@@ -1,7 +1,5 @@
 """The entry point of `pyredis-node` and `python -m pyredis_cluster.node`."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """The `pyredis-gateway` program, for hosts without a node."""
 
-from __future__ import annotations
-
 import re
 import sys
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """The `pyredis-node` program: configuration, logging, signals, and the exit status."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

@@ -1,7 +1,5 @@
 """The `pyredis-sentinel` program."""
 
-from __future__ import annotations
-
 import sys
 
 from .__main__ import run as run_node

@@ -1,7 +1,5 @@
 """This package's version, and the Redis version that the node reports."""
 
-from __future__ import annotations
-
 VERSION = "0.4.0"
 """The single source of the package version, used by pyproject.toml, INFO and the C extension."""
 

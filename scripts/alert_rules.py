@@ -1,7 +1,5 @@
 """Print deploy/prometheus/alerts.yml, which `make alerts` derives from the kinds of findings."""
 
-from __future__ import annotations
-
 import yaml
 from pyredis_cluster.diagnostics.check import CLOCK_SKEW_MAX_S
 from pyredis_cluster.node.findings.kinds import Kind

@@ -1,7 +1,5 @@
 """Generate the reference of directives from their definitions and the meanings in docs/reference/directives.toml."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """MkDocs hooks: generate the reference pages, and include the files outside docs/ that the pages link to."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterator

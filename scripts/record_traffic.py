@@ -6,8 +6,6 @@ Each application runs against a temporary server under MONITOR. Its commands are
 worker stops while jobs are still queued, so no recorded command blocks when it is replayed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import hashlib

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v6
         with:
@@ -37,7 +37,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
@@ -56,16 +56,16 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: pip install --constraint constraints.txt . pytest
       - uses: Vampire/setup-wsl@v6
         with:
           distribution: Ubuntu-24.04
-          additional-packages: python3-venv
+          additional-packages: pipx
       - name: Start a cluster in WSL
         shell: wsl-bash {0}
         run: |
-          python3 -m venv ~/venv
+          pipx run uv venv --seed ~/venv # Ubuntu's own Python is too old
           ~/venv/bin/pip install --constraint constraints.txt .
           ~/venv/bin/pyredis-cluster create --dir ~/cluster
       - name: Use it from Windows
@@ -84,10 +84,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: |
-            3.11
-            3.12
-            3.13
             3.14
+            3.15
       - run: make release
       - uses: actions/upload-artifact@v6
         with:
@@ -104,10 +102,8 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: |
-            3.11
-            3.12
-            3.13
             3.14
+            3.15
       - uses: actions/download-artifact@v7
         with:
           name: dist

@@ -1,7 +1,5 @@
 """The asyncio backend and client."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from asyncio.proactor_events import BaseProactorEventLoop
@@ -16,7 +14,7 @@ from ..api.ring import RingCore
 from ..transport.options import ClientOptions, is_ip_address
 from ..transport.process_local import ProcessLocal
 from ..transport.tls_socket import TlsSocket
-from .backend import Backend, T, call_later
+from .backend import Backend, call_later
 from .client import AsyncClusterClient
 
 _RESOLVERS = ProcessLocal(lambda: ThreadPoolExecutor(thread_name_prefix="pyredis-resolver"))
@@ -51,7 +49,7 @@ class AsyncioBackend(Backend):
             )
         return await _connect(host, port, options)
 
-    async def run_for_each(self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
+    async def run_for_each[T](self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
         async with asyncio.TaskGroup() as tasks:
             for item in items:
                 tasks.create_task(function(item))

@@ -1,7 +1,5 @@
 """The Trio backend and client."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
@@ -15,7 +13,7 @@ from ..api.ring import RingCore
 from ..transport import clock
 from ..transport.options import ClientOptions
 from ..transport.tls_socket import TlsSocket
-from .backend import Backend, Callback, T, Timer, call_later, wake
+from .backend import Backend, Callback, Timer, call_later, wake
 from .client import AsyncClusterClient
 
 NEXT_ADDRESS_MS: Final = 250.0
@@ -39,7 +37,7 @@ class _Future:
         if self._task is not None:
             trio.lowlevel.reschedule(self._task)
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         if self._is_done:
             return trio.lowlevel.checkpoint().__await__()
         self._task = trio.lowlevel.current_task()
@@ -152,7 +150,7 @@ class TrioBackend(Backend):
                 timer.cancel()
         raise TimeoutError
 
-    async def run_for_each(self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
+    async def run_for_each[T](self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
         async with trio.open_nursery() as nursery:
             for item in items:
                 nursery.start_soon(function, item)

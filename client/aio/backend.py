@@ -1,27 +1,24 @@
 """The interface between the async client and asyncio or Trio, and the ways of waiting that are built on it."""
 
-from __future__ import annotations
-
 import socket
 from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from math import inf
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ..core.multiplexer import Waiter
 from ..transport import clock
 from ..transport.options import ClientOptions
 from ..transport.tls_socket import TlsSocket
 
-T = TypeVar("T")
 Callback = Callable[[], object]
 
 
 class Future(Waiter, Protocol):
     """A wake-up for one task. Cancelling that task makes the future done."""
 
-    def __await__(self) -> Generator[Any, None, None]: ...
+    def __await__(self) -> Generator[Any]: ...
 
 
 class Timer(Protocol):
@@ -78,7 +75,7 @@ class Backend(ABC):
         """Open a socket and complete the TLS handshake, if any. Raises OSError, which includes TimeoutError."""
 
     @abstractmethod
-    async def run_for_each(self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
+    async def run_for_each[T](self, function: Callable[[T], Coroutine[Any, Any, None]], items: Iterable[T]) -> None:
         """Call a function in one task per item. An exception cancels the others, and is raised in a group."""
 
     def create_semaphore(self, count: int) -> Semaphore:

@@ -1,12 +1,10 @@
 """The async client, pipeline, subscriber and lock, shared by asyncio and Trio."""
 
-from __future__ import annotations
-
 import inspect
 import uuid
 from collections.abc import AsyncIterator, Callable, Coroutine
 from types import TracebackType
-from typing import Any, ClassVar, Literal, Self, TypeVar
+from typing import Any, ClassVar, Literal, Self
 
 from redis.asyncio.lock import Lock
 from redis.cluster import ClusterNode
@@ -42,8 +40,6 @@ from .backend import Backend
 from .pool import TaskPools
 from .shared import SharedConnections
 from .wire import listen
-
-T = TypeVar("T")
 
 
 class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
@@ -173,7 +169,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
     ) -> None:
         await self._close()
 
-    async def run(self, operation: Operation[T]) -> T:
+    async def run[T](self, operation: Operation[T]) -> T:
         """Run an operation of the routing core in this task and return its result. For internal use."""
         try:
             effect = operation.send(None)

@@ -1,7 +1,5 @@
 """Open connections in an asyncio or Trio task, and pool those that a task needs for itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from ..core.effects import Batch

@@ -1,7 +1,5 @@
 """Automatic pipelining: the connections that all tasks of an async client share."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable
 from copy import copy
 from threading import get_ident

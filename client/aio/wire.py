@@ -1,7 +1,5 @@
 """Drive a connection from the callbacks of an event loop, so that no caller's cancellation can interrupt its I/O."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import ExitStack
 from functools import partial

@@ -1,11 +1,9 @@
 """The base class of the blocking and async clients."""
 
-from __future__ import annotations
-
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from pyredis_cluster.gossip.model.slots import key_slot
 from redis.cluster import ClusterNode
@@ -29,8 +27,6 @@ from .scripts import RegisteredScript
 
 if TYPE_CHECKING:
     from .tracing import OperationTracer
-
-T = TypeVar("T")
 
 
 class ClientCore(MultiSlotCommands, ModuleNamespaces, ABC):
@@ -124,7 +120,7 @@ class ClientCore(MultiSlotCommands, ModuleNamespaces, ABC):
         operation = self.operations.run_script(script.sha.encode(), source, args, self.codec.decode_before(None))
         return self.run(self.trace(operation, b"EVALSHA"))
 
-    def trace(self, operation: Operation[T], command: bytes, queue: Sequence[Command] = ()) -> Operation[T]:
+    def trace[T](self, operation: Operation[T], command: bytes, queue: Sequence[Command] = ()) -> Operation[T]:
         """Wrap an operation in a span if tracing is on. For internal use."""
         return operation if self._tracer is None else self._tracer.trace(operation, command, queue)
 

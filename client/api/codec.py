@@ -1,7 +1,5 @@
 """Convert between text and bytes with a client's `encoding` and `encoding_errors`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

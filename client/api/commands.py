@@ -4,8 +4,6 @@ redis-py's command mixins only need an `execute_command` method. This module tur
 and uses redis-py's response callbacks to convert the reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """How long a lock waits. redis-py's locks use a clock that stops under freezegun, so they would wait forever."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import repeat, takewhile
 from math import inf

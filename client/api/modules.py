@@ -1,7 +1,5 @@
 """Adapt redis-py's module namespaces, such as `json()` and `bf()`, to the clients and their pipelines."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from functools import cache
 from json import JSONDecoder, JSONEncoder

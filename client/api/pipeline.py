@@ -1,7 +1,5 @@
 """The base class of the blocking and async pipelines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from textwrap import shorten
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """The base class of the blocking and async subscribers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from math import inf

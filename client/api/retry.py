@@ -1,7 +1,5 @@
 """Adapt redis-py's `Retry` to the routing core."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from redis import exceptions

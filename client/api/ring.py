@@ -1,7 +1,5 @@
 """The constructor that turns a cluster client into a client of independent servers."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import Any, Final, Self, Unpack

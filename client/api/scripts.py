@@ -3,8 +3,6 @@
 redis-py's scripts recover from NOSCRIPT by loading the script on every node, which fails while any node is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """The commands of `ft().pipeline()`. This module is imported on first use, as redis-py's search package is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Mapping
 from typing import Any, Self
 

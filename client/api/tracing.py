@@ -4,10 +4,8 @@ This module is imported only by a client that has a `tracer_provider`. Spans con
 messages, any of which may hold a value or a password.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from opentelemetry.trace import Span, SpanKind, StatusCode, TracerProvider
 
@@ -16,8 +14,6 @@ from ..core.operations import Operation
 from ..core.plans import Command
 from ..exceptions import to_public_error
 from ..protocol.errors import ERROR_BY_CODE, ClientError, ResponseError
-
-T = TypeVar("T")
 
 # A script can start an error with any word, including a value, so only the server's own codes are recorded.
 _ERROR_CODES: Final = frozenset(ERROR_BY_CODE) | {
@@ -33,7 +29,7 @@ class OperationTracer:
         self._tracer = provider.get_tracer("pyredis_cluster")
         self._attributes = {"db.system.name": "redis", "db.namespace": str(database)}
 
-    def trace(self, operation: Operation[T], command: bytes, queue: Sequence[Command]) -> Operation[T]:
+    def trace[T](self, operation: Operation[T], command: bytes, queue: Sequence[Command]) -> Operation[T]:
         """Run an operation in a span. For PIPELINE and MULTI, `queue` holds the queued commands."""
         queued_names = {queued.args[0] for queued in queue}
         name = b" ".join([command, *queued_names] if len(queued_names) == 1 else [command]).decode("ascii", "replace")

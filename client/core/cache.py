@@ -4,8 +4,6 @@ Each node sends invalidations on a dedicated connection (CLIENT TRACKING with RE
 only after that has been drained, and is stored only if its key was not invalidated while the read was in flight.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from copy import deepcopy

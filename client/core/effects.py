@@ -4,8 +4,6 @@ The driver performs an effect and resumes the generator. It reports a failure in
 never raises into the operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field

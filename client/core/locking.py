@@ -4,17 +4,13 @@ Such an exception can arrive right after `acquire` returns, and the lock is then
 also applies to `with lock` (https://github.com/python/cpython/issues/148874).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from threading import Lock
-from typing import TypeVar, TypeVarTuple
-
-T = TypeVar("T")
-Args = TypeVarTuple("Args")
 
 
-def call_locked(lock: Lock, function: Callable[[*Args], T], *args: *Args, if_busy: Callable[[], T] | None = None) -> T:
+def call_locked[*Args, T](
+    lock: Lock, function: Callable[[*Args], T], *args: *Args, if_busy: Callable[[], T] | None = None
+) -> T:
     """Call a function while holding a lock, and return its result.
 
     Args:

@@ -4,8 +4,6 @@ A script can write and then return any error, including MOVED or TRYAGAIN. Insid
 a node's rejection is a top-level reply, and a script's output is an element of EXEC's array.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

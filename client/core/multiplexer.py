@@ -4,8 +4,6 @@ RESP has no request IDs, so a reply belongs to the oldest unanswered command. Th
 is sent whole and keeps its place until its replies have arrived, even if its caller has left.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from itertools import islice

@@ -4,11 +4,9 @@ An operation encodes requests, groups them by node and passes the replies to the
 request has finished or has run out of time or attempts.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
@@ -51,8 +49,7 @@ from .sentinel import SentinelRouter
 from .slot_map import Shard, as_text, parse_fields, parse_slots
 from .streams import TailReadRequest, is_tail_read
 
-T = TypeVar("T")
-Operation = Generator[Effect, None, T]
+type Operation[T] = Generator[Effect, None, T]
 Ask = Callable[[bytes], Operation[Any]]
 """Sends an encoded command that changes nothing, and returns its reply or ClientError."""
 

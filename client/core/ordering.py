@@ -4,8 +4,6 @@ A node admits each command separately, so it can reject one and run the next. Re
 These checks run only when something has to be resent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ..protocol.errors import TryAgainError

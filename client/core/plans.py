@@ -1,7 +1,5 @@
 """A caller's command, and the plan that turns it into requests and their replies into a result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final

@@ -7,12 +7,10 @@ Several callers can be inside one subscriber: a *reader* that waits for messages
 at a time polls the connections for all. Each opens the connections that it needs itself, so it delays no other caller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 from pyredis_cluster.gossip.model.slots import key_slot
 
@@ -24,8 +22,6 @@ from .operations import Operation, Operations, explain_failure
 from .pubsub_state import Group, Message, NodeConnection, Rejection, SubscriptionState, Topic, slot_of
 from .ring import CHANNELS_KEY
 from .routing import ERROR_RULES, Next, Request
-
-T = TypeVar("T")
 
 MESSAGES_WAITING_MAX: Final = 10_000
 """`subscribe` stops reading while this many messages are unread."""
@@ -112,7 +108,7 @@ class Listener:
 
     # Callers
 
-    def _run_as(self, caller: _Caller, operation: Operation[T]) -> Operation[T]:
+    def _run_as[T](self, caller: _Caller, operation: Operation[T]) -> Operation[T]:
         try:
             self._callers[caller] = None
             return (yield from operation)

@@ -4,8 +4,6 @@
 a message or the end of a shard-channel subscription whose slot has moved.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The assignment decides where stored keys are found, so it must never change between versions.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Iterator, Sequence

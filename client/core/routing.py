@@ -4,8 +4,6 @@ It is sans-IO, and takes time and randomness as arguments. `choose` picks the no
 whether the request is finished, or should be resent now or later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from math import inf

@@ -4,8 +4,6 @@ A *pass* iterates over one node. Each page comes with the node's own list of its
 that the node had at every page. Further passes follow the other slots to their new nodes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Routing through Sentinel: the slot map has one shard, whose members the Sentinels name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from random import Random
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The client's cached slot map, loaded from CLUSTER SLOTS and updated by MOVED redirects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any

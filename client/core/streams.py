@@ -4,8 +4,6 @@ The IDs `$` and `+` refer to the end of the stream when the command arrives. Res
 would skip the entries added in between.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Without WATCH, a transaction is one request, and is resent after a redirect beca
 uses one leased connection and is never resent. A watch that cannot be kept raises WatchError, as a changed key does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ command tips. `core.operations` looks up other commands with COMMAND INFO and CO
 route by in a cluster, because the node checks the others and replies CROSSSLOT. A ring needs them all.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """The errors of the routing core. `client.exceptions` converts them to redis-py's for callers."""
 
-from __future__ import annotations
-
 from .error_texts import CLUSTER_DISABLED
 
 
@@ -99,7 +97,7 @@ def reply_error(message: str) -> ResponseError:
     kind = ERROR_BY_CODE.get(message.partition(" ")[0], ResponseError)
     try:
         return kind(message)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         # Treat a malformed redirect as a generic error, so that the decoder does not raise.
         return ResponseError(message)
 

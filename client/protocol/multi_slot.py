@@ -1,7 +1,5 @@
 """Split a multi-key command by slot, and merge the replies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

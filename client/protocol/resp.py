@@ -3,8 +3,6 @@
 The node also uses `encode_command`, so it accepts only `bytes`. Convert other arguments with `to_bytes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 

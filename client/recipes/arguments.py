@@ -1,7 +1,5 @@
 """Checks and conversions of the arguments that several recipes take."""
 
-from __future__ import annotations
-
 import re
 
 _DURATION_MAX_S = 10**9

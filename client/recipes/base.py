@@ -1,14 +1,12 @@
 """What all recipes share: a client, an outage policy, and methods that are either blocking or async."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import logging
 import math
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, Protocol, cast, overload
 
 from ..transport import clock
 from .arguments import to_ms
@@ -18,10 +16,6 @@ from .errors import OverloadedError, UnavailableError
 from .probe import has_timeout
 from .sender import Sender
 
-P = ParamSpec("P")
-T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-ClientT = TypeVar("ClientT", covariant=True)
 OutagePolicy = Literal["open", "closed"]
 
 logger = logging.getLogger("pyredis_cluster.recipes")
@@ -47,7 +41,7 @@ def _warn_of_missing_timeout() -> None:
     logger.warning("A blocking redis-py client would wait forever for a frozen server: give it a socket_timeout")
 
 
-class Recipe(Generic[ClientT]):
+class Recipe[ClientT]:
     """The base class of caches and rate limiters."""
 
     def __init__(self, client: ClientT, on_outage: OutagePolicy, timeout: float) -> None:
@@ -94,16 +88,16 @@ class Recipe(Generic[ClientT]):
             logger.warning("%s: %s", type(self).__name__, error)
 
 
-class Method(Protocol[P, T_co]):
+class Method[**P, T](Protocol):
     """The type of a method that returns a coroutine if the recipe's client is async, and otherwise its result."""
 
     @overload
-    def __get__(self, recipe: Recipe[AsyncClient], owner: Any, /) -> Callable[P, Coroutine[Any, Any, T_co]]: ...
+    def __get__(self, recipe: Recipe[AsyncClient], owner: Any, /) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload
-    def __get__(self, recipe: Recipe[Any], owner: Any, /) -> Callable[P, T_co]: ...
+    def __get__(self, recipe: Recipe[Any], owner: Any, /) -> Callable[P, T]: ...
 
 
-def driven(operation: Callable[Concatenate[Any, P], Operation[T]]) -> Method[P, T]:
+def driven[**P, T](operation: Callable[Concatenate[Any, P], Operation[T]]) -> Method[P, T]:
     """Turn a generator method into a method that the recipe's driver runs."""
 
     @functools.wraps(operation)

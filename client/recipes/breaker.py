@@ -1,7 +1,5 @@
 """The circuit breaker, which keeps callers from waiting for a node that is down."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from copy import copy

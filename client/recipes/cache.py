@@ -4,8 +4,6 @@ An entry is one string key that holds either a value or a lease. A lease is a ra
 right to fill the entry. Anything that replaces or deletes the entry also revokes that right.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import secrets
@@ -16,7 +14,7 @@ from typing import Any, Protocol
 
 from ..transport import clock
 from .arguments import check_function, check_name, encode_key, to_ms
-from .base import ClientT, OutagePolicy, Recipe, Script, T, driven
+from .base import OutagePolicy, Recipe, Script, driven
 from .effects import Call, Command, Operation, Request, Sleep
 from .errors import UnavailableError
 
@@ -62,7 +60,7 @@ class Serializer(Protocol):
         """Deserialize a value."""
 
 
-class Cache(Recipe[ClientT]):
+class Cache[ClientT](Recipe[ClientT]):
     """A cache that loads a missing value only once, and never stores a load that began before an invalidation.
 
     Both properties come from leases, as in section 3.2.1 of "Scaling Memcache at Facebook" (Nishtala et al., 2013).
@@ -221,7 +219,7 @@ class Cache(Recipe[ClientT]):
     def _load(self, loader: Callable[[], Any]) -> Operation[bytes]:
         return self._encode((yield Call(loader)))
 
-    def _apply_policy(self, operation: Operation[T]) -> Operation[T | None]:
+    def _apply_policy[T](self, operation: Operation[T]) -> Operation[T | None]:
         """Return an operation's result, or None if the cache fails open in an outage."""
         try:
             return (yield from operation)
@@ -231,7 +229,7 @@ class Cache(Recipe[ClientT]):
             self._warn(error)
             return None
 
-    def _on_failure(self, operation: Operation[T], cleanup: Request) -> Operation[T]:
+    def _on_failure[T](self, operation: Operation[T], cleanup: Request) -> Operation[T]:
         """Return an operation's result. If it fails or is cancelled, try to send `cleanup`."""
         try:
             return (yield from operation)

@@ -1,32 +1,28 @@
 """The `cached` decorator, and the cache keys that it derives from arguments."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Coroutine
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from types import MethodType
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import Any, Concatenate, Protocol, Self, overload
 from uuid import UUID
 
 from .arguments import check_name
-from .base import AsyncClient, P, T, T_co
+from .base import AsyncClient
 from .cache import Cache
-
-BoundP = ParamSpec("BoundP")
-InvalidatedT = TypeVar("InvalidatedT", covariant=True)
 
 _SCALARS = (type(None), bool, int, float, str, bytes, date, datetime, timedelta, Decimal, UUID)
 
 
-class CachedFunction(Protocol[P, T_co, InvalidatedT]):
+class CachedFunction[**P, T, InvalidatedT](Protocol):
     """A function decorated with `cached`."""
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T_co:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Return the cached result for these arguments, or call the function. See `Cache.get_or_load`."""
 
     def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> InvalidatedT:
@@ -35,17 +31,17 @@ class CachedFunction(Protocol[P, T_co, InvalidatedT]):
     @overload
     def __get__(self, instance: None, owner: type, /) -> Self: ...
     @overload
-    def __get__(
-        self: CachedFunction[Concatenate[Any, BoundP], T_co, InvalidatedT], instance: object, owner: type, /
-    ) -> CachedFunction[BoundP, T_co, InvalidatedT]: ...
+    def __get__[**BoundP](
+        self: CachedFunction[Concatenate[Any, BoundP], T, InvalidatedT], instance: object, owner: type, /
+    ) -> CachedFunction[BoundP, T, InvalidatedT]: ...
 
 
 @overload
-def cached(
+def cached[**P, T](
     cache: Cache[AsyncClient], *, name: str | None = None, key: Callable[..., object] | None = None
 ) -> Callable[[Callable[P, T]], CachedFunction[P, T, Coroutine[Any, Any, bool]]]: ...
 @overload
-def cached(
+def cached[**P, T](
     cache: Cache[Any], *, name: str | None = None, key: Callable[..., object] | None = None
 ) -> Callable[[Callable[P, T]], CachedFunction[P, T, bool]]: ...
 def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., object] | None = None) -> Any:
@@ -91,7 +87,7 @@ def cached(cache: Cache[Any], *, name: str | None = None, key: Callable[..., obj
 
 
 def _wrap(function: Callable[..., Any], cache: Cache[Any], prefix: str, key: Callable[..., object] | None) -> Any:
-    signature = inspect.signature(function)
+    signature = _read_signature(function)
 
     def key_for(args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         bound = signature.bind(*args, **kwargs)
@@ -123,8 +119,13 @@ def _find_class_name(function: Callable[..., Any]) -> str | None:
     return scopes[-1] if scopes and scopes[-1].isidentifier() else None
 
 
+def _read_signature(function: Callable[..., Any]) -> inspect.Signature:
+    # An annotation may name a class that is not defined yet, or is imported only for type checking.
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
+
+
 def _find_receiver_name(function: Callable[..., Any]) -> str | None:
-    first = next(iter(inspect.signature(function).parameters), None)
+    first = next(iter(_read_signature(function).parameters), None)
     return first if first in ("self", "cls") else None
 
 

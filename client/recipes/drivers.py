@@ -1,7 +1,5 @@
 """Run operations on a thread, or in an asyncio or Trio task."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
@@ -15,7 +13,7 @@ from weakref import WeakValueDictionary
 
 from ..transport.socket_stream import WATCHDOG, Address, Watchdog
 from .breaker import Breaker
-from .effects import CallBlocking, Effect, Operation, Request, Sleep, T
+from .effects import CallBlocking, Effect, Operation, Request, Sleep
 from .errors import OverloadedError
 from .sender import Sender
 
@@ -35,7 +33,7 @@ class BlockingDriver:
     def __init__(self, sender: Sender) -> None:
         self._sender = sender
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         """Run an operation and return its result."""
         try:
             effect = next(operation)
@@ -83,7 +81,7 @@ class AsyncDriver:
         self._semaphores: WeakValueDictionary[Hashable, Any] = WeakValueDictionary()
         _load_backend(asyncio)  # The import would count against the timeout of the first request.
 
-    async def run(self, operation: Operation[T]) -> T:
+    async def run[T](self, operation: Operation[T]) -> T:
         """Run an operation and return its result."""
         try:
             effect = next(operation)

@@ -4,15 +4,12 @@ An operation is a generator that yields effects. Its driver performs each one, a
 or raises the exception in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from ..transport import clock
 
-T = TypeVar("T")
 Command = tuple[str | bytes | int, ...]
 
 
@@ -63,4 +60,4 @@ class Sleep:
 
 
 Effect = Request | Call | CallBlocking | Sleep
-Operation = Generator[Effect, Any, T]
+type Operation[T] = Generator[Effect, Any, T]

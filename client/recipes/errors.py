@@ -1,7 +1,5 @@
 """The recipes' exceptions, and what a client's exceptions mean."""
 
-from __future__ import annotations
-
 import errno
 import ssl
 from collections.abc import Iterator

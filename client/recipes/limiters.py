@@ -4,13 +4,11 @@ The scripts measure time by how far their key's TTL has run down. That is the se
 with `LocalCluster.elapse`. A denied hit writes nothing.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 
 from .arguments import check_count, check_name, encode_key, to_ms
-from .base import ClientT, OutagePolicy, Recipe, Script, driven
+from .base import OutagePolicy, Recipe, Script, driven
 from .effects import Operation
 from .errors import UnavailableError
 
@@ -98,7 +96,7 @@ class Decision:
         return self.allowed
 
 
-class RateLimiter(Recipe[ClientT]):
+class RateLimiter[ClientT](Recipe[ClientT]):
     """The base class of `FixedWindow`, `SlidingWindow` and `TokenBucket`.
 
     Limiters share their counts, in any process, if they have the same class, `name`, `limit` and `period`.
@@ -163,7 +161,7 @@ class RateLimiter(Recipe[ClientT]):
         return self._eval(self._script, [key], self._limit, self._period_ms, cost, can_skip=True)
 
 
-class FixedWindow(RateLimiter[ClientT]):
+class FixedWindow[ClientT](RateLimiter[ClientT]):
     """Allows `limit` hits in a window that opens with a key's first hit and lasts for `period` seconds.
 
     Up to twice the limit can pass in a short time, at the end of one window and the start of the next. See
@@ -174,7 +172,7 @@ class FixedWindow(RateLimiter[ClientT]):
     _script = Script(_PRELUDE + _FIXED_WINDOW)
 
 
-class SlidingWindow(RateLimiter[ClientT]):
+class SlidingWindow[ClientT](RateLimiter[ClientT]):
     """Allows at most `limit` hits in any span of `period` seconds.
 
     It stores a timestamp for each unit of cost, so a hit takes time in proportion to its cost, and `limit` may be at
@@ -186,7 +184,7 @@ class SlidingWindow(RateLimiter[ClientT]):
     _limit_max = 10_000
 
 
-class TokenBucket(RateLimiter[ClientT]):
+class TokenBucket[ClientT](RateLimiter[ClientT]):
     """Allows a burst of `limit` hits, and regains `limit` hits per `period` seconds at an even rate.
 
     This is the [token bucket](https://en.wikipedia.org/wiki/Token_bucket) algorithm, with a bucket that starts full.

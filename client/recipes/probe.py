@@ -4,8 +4,6 @@ A probe has a connection of its own. It bypasses the client's pool and retries, 
 however busy the application is.
 """
 
-from __future__ import annotations
-
 import inspect
 import socket
 import ssl

@@ -4,8 +4,6 @@ A late reply says nothing about the server: the request may have waited for the 
 another login attempt. It is an outage only if the key's node then fails a probe, and answers no other request.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import defaultdict, deque

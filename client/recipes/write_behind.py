@@ -7,8 +7,6 @@ Invariant: each unwritten key either has exactly one message in the stream, or i
 therefore delivered to one worker at a time, and the stream is no longer than the backlog.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import zlib
@@ -18,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from .arguments import check_count, check_function, encode_key, to_ms
-from .base import ClientT, OutagePolicy, Script, driven, logger
+from .base import OutagePolicy, Script, driven, logger
 from .cache import Cache, Serializer
 from .effects import Call, Operation, Request
 from .errors import BacklogFullError, OverloadedError, UnavailableError
@@ -138,7 +136,7 @@ return 1
 _READ = Script("return redis.call(ARGV[1], KEYS[1])")
 
 
-class WriteBehindCache(Cache[ClientT]):
+class WriteBehindCache[ClientT](Cache[ClientT]):
     """A cache whose `set` queues the value for workers, which call `flush` to write it to the database.
 
     A key's latest value is written at least once, even if a worker crashes. Values that are replaced before a worker

@@ -1,11 +1,9 @@
 """The blocking client and its pipeline."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self
 
 from redis.cluster import ClusterNode
 from redis.commands import RedisClusterCommands
@@ -26,8 +24,6 @@ from ..transport.socket_stream import WATCHDOG
 from .lock import BlockingLock
 from .pool import BlockingPools, exchange_together, listen
 from .pubsub import PubSub
-
-T = TypeVar("T")
 
 
 class ClusterClient(ClientCore, RedisClusterCommands):
@@ -243,7 +239,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
     ) -> None:
         self.close()
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         """Run an operation of the routing core on this thread and return its result. For internal use."""
         try:
             effect = operation.send(None)

@@ -1,7 +1,5 @@
 """The blocking client's lock."""
 
-from __future__ import annotations
-
 import time
 
 from redis.lock import Lock

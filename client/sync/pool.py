@@ -1,7 +1,5 @@
 """The blocking client's I/O: acquire pooled connections, and wait for several nodes at once."""
 
-from __future__ import annotations
-
 import socket
 import weakref
 from collections.abc import Callable

@@ -1,12 +1,10 @@
 """The blocking subscriber."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from threading import Lock, local
 from types import TracebackType
-from typing import Any, NoReturn, Self, TypeVar
+from typing import Any, NoReturn, Self
 
 from redis.client import PubSubWorkerThread
 from redis.cluster import ClusterNode
@@ -19,8 +17,6 @@ from ..exceptions import to_public_error
 from ..protocol.errors import ClientError
 from ..transport.process_local import ProcessLocal
 from .pool import SocketWakeup
-
-T = TypeVar("T")
 
 
 def _reject_reentry() -> NoReturn:
@@ -47,7 +43,7 @@ class _Threads:
         self.reader_wakeup = SocketWakeup()
 
 
-def _advance_locked(lock: Lock, operation: Operation[T]) -> Operation[T]:
+def _advance_locked[T](lock: Lock, operation: Operation[T]) -> Operation[T]:
     """Yield the effects of an operation, and hold a lock from each effect to the next."""
     try:
         while True:

@@ -1,7 +1,5 @@
 """The clock of all timeouts. It keeps running while a test freezes time, because the servers keep running too."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A blocking connection to one node, without redirects or retries. The CLI, nodes and tests use it directly."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterable, Iterator, Sequence

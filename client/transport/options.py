@@ -1,7 +1,5 @@
 """Client options, their defaults, and URL and address parsing."""
 
-from __future__ import annotations
-
 import codecs
 import socket
 import ssl as tls_module

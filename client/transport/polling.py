@@ -3,8 +3,6 @@
 The `selectors` module would do the same, but adds to the cost of every request.
 """
 
-from __future__ import annotations
-
 import select
 from math import inf
 from typing import Final, Protocol

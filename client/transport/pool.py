@@ -1,10 +1,8 @@
 """The connection pools of all clients. The drivers add what has to wait: taking a permit, and connecting."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from ..protocol.errors import PoolExhaustedError
 from ..protocol.resp import encode_command
@@ -21,9 +19,6 @@ class Permits(Protocol):
 
     def put(self, permit: Any, /) -> None:
         """Return a permit."""
-
-
-PermitsT = TypeVar("PermitsT", bound=Permits)
 
 
 class PooledConnection:
@@ -45,7 +40,7 @@ class PooledConnection:
             self.pool.permits.put(permit)
 
 
-class NodePool(Generic[PermitsT]):
+class NodePool[PermitsT: Permits]:
     """The permits for one node, and a LIFO stack of its idle connections. Thread-safe."""
 
     def __init__(self, permits: PermitsT, check_interval_ms: float, clock_ms: Callable[[], float]) -> None:
@@ -99,7 +94,7 @@ class NodePool(Generic[PermitsT]):
                 return
 
 
-class Pools(Generic[PermitsT]):
+class Pools[PermitsT: Permits]:
     """One client's pools, by node address. Thread-safe. A forked child starts with none."""
 
     def __init__(

@@ -1,15 +1,10 @@
 """State that a forked child must not share with its parent: connections, and the locks and queues around them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from os import getpid
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class ProcessLocal(Generic[T]):
+class ProcessLocal[T]:
     """A value of which each process has its own, as each thread has with `threading.local`. Thread-safe.
 
     It goes by the process ID, because servers that fork in C, such as uWSGI, skip the hooks of `os.register_at_fork`.

@@ -1,7 +1,5 @@
 """A connection that receives unsolicited messages, for pub/sub and cache invalidation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..protocol.errors import ClientError

@@ -4,8 +4,6 @@ By itself, a wire carries one exchange at a time. Any failure closes it, because
 request. For the same reason, only the process that opened a wire can use it.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Client TLS contexts and the blocking handshake."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

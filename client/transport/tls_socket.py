@@ -5,8 +5,6 @@ once the socket has accepted their ciphertext, and the caller must retry with th
 raised as OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket
@@ -116,7 +114,7 @@ class TlsSocket:
         """
         try:
             data = self._raw.recv(size)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             if not self.has_unread:
                 raise
             data = b""
@@ -166,7 +164,7 @@ class TlsSocket:
             if self._encrypted:
                 try:
                     self._encrypted = self._encrypted[self._raw.send(self._encrypted) :]
-                except (BlockingIOError, InterruptedError):
+                except BlockingIOError, InterruptedError:
                     if not sent and size:
                         raise
                     return sent

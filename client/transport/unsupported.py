@@ -1,7 +1,5 @@
 """The options of redis-py that the clients reject, and what to use instead."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _ROWS: Final = (

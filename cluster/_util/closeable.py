@@ -1,7 +1,5 @@
 """A base class for objects that hold connections, files or processes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Self
 

@@ -1,7 +1,5 @@
 """Atomic writes of the command line's state files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyredis_cluster.node.host import files

@@ -4,8 +4,6 @@ Python can raise KeyboardInterrupt anywhere, even during imports. The handler th
 a command runs: the command gets the exception so that it can clean up.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Format command suggestions that the user can paste into the current shell."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Terminal output: console width, and ASCII fallbacks for terminals without Unicode."""
 
-from __future__ import annotations
-
 import codecs
 import sys
 

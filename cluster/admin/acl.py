@@ -3,8 +3,6 @@
 Messages never quote a rule, because it may contain a password.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -5,8 +5,6 @@ Then each node above its share gives slots that fit to the nodes below theirs, w
 If large slots leave an imbalance, pairs of nodes trade slots for as long as that brings them closer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import nlargest

@@ -1,7 +1,5 @@
 """Read and change a cluster's catalog of users and settings. Errors never quote a value: it may be a password."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain

@@ -3,8 +3,6 @@
 Every call has a timeout, and raises NodeUnreachable or NodeRefused with the node's address in the message.
 """
 
-from __future__ import annotations
-
 import reprlib
 import ssl
 from collections.abc import Callable, Iterable, Sequence
@@ -13,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
 from math import ceil
-from typing import Any, TypeVar
+from typing import Any
 
 from pyredis_cluster.client.protocol.errors import ResponseError, TransportError
 from pyredis_cluster.client.protocol.resp import Argument, encode_commands, to_args
@@ -40,9 +38,6 @@ _BLOCKING_FSYNCS_MAX = 8
 PIPELINE_COMMANDS_MAX = 2_048
 # Nodes are queried in parallel, so that the timeouts of unreachable nodes overlap.
 PARALLEL_NODES_MAX = 16
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +203,7 @@ def command_text(args: Sequence[Argument]) -> str:
     return shown if len(args) <= 4 else f"{shown} ..."
 
 
-def in_parallel(function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
+def in_parallel[Item, Result](function: Callable[[Item], Result], items: Sequence[Item]) -> list[Result]:
     """Map `function` over `items` in threads. Results keep their order, and the first exception is raised."""
     if len(items) <= 1:
         return [function(item) for item in items]

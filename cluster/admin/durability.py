@@ -1,7 +1,5 @@
 """Set up `cluster-durability sync`, and override its safeguards for one operation."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Literal

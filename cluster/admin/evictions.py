@@ -3,8 +3,6 @@
 A plan rests on what the nodes use now. What changes afterwards is up to each node's `EvictionHold`.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Read, load and copy the function libraries of primaries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND

@@ -4,8 +4,6 @@ A step lists what it would lose, and passes that list to `require_allowed` befor
 that names a loss allows the loss. `--yes` does not, because scripts always pass it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from enum import Enum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Add nodes, remove nodes and fail over manually."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Collection, Iterator, Sequence
@@ -232,7 +230,7 @@ def _reset_removed(member: Member, others: Sequence[Member], *, will_rejoin: boo
     try:
         with allowing_data_loss([member]):  # Its check for other copies would use a stale view. Ours has passed.
             member.connection.call("CLUSTER", "RESET", "HARD" if will_rejoin else "SOFT", *condition)
-    except (NodeRefused, NodeUnreachable):
+    except NodeRefused, NodeUnreachable:
         _keep_if_promoted(member, others)
         raise
     if will_rejoin:

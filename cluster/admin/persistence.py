@@ -1,7 +1,5 @@
 """Find the steps that would leave saved keys on a node with neither an AOF nor save points."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
 

@@ -5,11 +5,9 @@ no shard has two more of them than another. Hosts are nested in zones, so both c
 without a zone count as one zone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import product
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from pyredis_cluster.node.findings.members import count_domains
 
@@ -28,9 +26,6 @@ class Located(Protocol):
     def location(self) -> Location: ...
 
 
-T = TypeVar("T", bound=Located)
-
-
 def count_neighbors(node: Located, others: Iterable[Located]) -> tuple[int, int]:
     """Return how many of the others are in a node's zone, and how many are on its host."""
     in_zone = [each.location for each in others if each.location.zone == node.location.zone and each is not node]
@@ -44,7 +39,7 @@ def _cost_of_exchange(group: Sequence[Located], leaving: Located | None, joining
     return after[0] - before[0], after[1] - before[1]
 
 
-def arrange_shards(
+def arrange_shards[T: Located](
     current: Sequence[Sequence[T]], spares: Sequence[T], pinned: Collection[T], size: int, *, keeps_spares: bool
 ) -> list[list[T]]:
     """Return the nodes that each shard should have, moving few of them.
@@ -77,7 +72,9 @@ def arrange_shards(
     return shards
 
 
-def _improve(shards: list[list[T]], pool: list[T], pinned: Collection[T], homes: Mapping[T, list[T]]) -> bool:
+def _improve[T: Located](
+    shards: list[list[T]], pool: list[T], pinned: Collection[T], homes: Mapping[T, list[T]]
+) -> bool:
     """Make the exchange that best separates neighbors, or else saves a move. Return False if none does."""
     best, least = None, (0, 0, 0)
     for shard, other in product(shards, [pool, *shards]):
@@ -98,7 +95,7 @@ def _improve(shards: list[list[T]], pool: list[T], pinned: Collection[T], homes:
     return best is not None
 
 
-def choose_promotion(shards: Sequence[Sequence[T]]) -> T | None:
+def choose_promotion[T: Located](shards: Sequence[Sequence[T]]) -> T | None:
     """Return the replica to promote next in order to spread the primaries, or None if they are spread.
 
     Args:
@@ -115,7 +112,7 @@ def choose_promotion(shards: Sequence[Sequence[T]]) -> T | None:
     return [*best.values()][-1] if best else None
 
 
-def _list_chains(shards: Sequence[Sequence[T]], start: tuple[str, ...]) -> list[dict[int, T]]:
+def _list_chains[T: Located](shards: Sequence[Sequence[T]], start: tuple[str, ...]) -> list[dict[int, T]]:
     """Return the shortest series of failovers that passes a primary from one zone or host to each other.
 
     If A has too many and shares no shard with C, B hands one to C, and then takes one from A. A series has the new

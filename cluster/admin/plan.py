@@ -1,7 +1,5 @@
 """Plan slot assignments and slot moves. These functions are deterministic and do no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise

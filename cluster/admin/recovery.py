@@ -1,7 +1,5 @@
 """Apply the recovery rule to what the nodes report: choose a successor, protect the best copy and suggest remedies."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from pyredis_cluster.gossip.recovery.rule import choose

@@ -1,7 +1,5 @@
 """Read and fail over a group of standalone servers and their Sentinels."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Read, change and compare the settings of nodes. Errors never quote a value: it may be a password."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterable, Mapping

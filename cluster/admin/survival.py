@@ -1,7 +1,5 @@
 """What a cluster's persistence settings survive: the Persistence table of docs/guides/consistency.md, for `create`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing
 from enum import Enum

@@ -3,8 +3,6 @@
 A node's own report is authoritative. What other nodes say about it is used only if it is unreachable.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import sys
@@ -14,7 +12,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
-from typing import TypeVar
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.member import DEFAULT_PRIORITY
@@ -28,8 +25,6 @@ from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .connections import Access, AdminConnection, in_parallel
 from .placement import Location
 from .plan import Address
-
-_Result = TypeVar("_Result")
 
 _NODES_FIELDS_MIN = 8
 
@@ -704,7 +699,7 @@ def _has_other_ip(address: Address) -> bool:
     """Return whether a node's host name resolves, and not only to its announced IP address."""
     try:
         return any(each[4][0] != address.host for each in socket.getaddrinfo(address.hostname, address.port))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 
@@ -733,10 +728,10 @@ def _try_read_at(address: Address, view: NodeView, access: Access) -> Member | U
     return UnreachableNode(view, f"a different node is listening on {view.address}")
 
 
-def on_each(function: Callable[[Member], _Result], members: Sequence[Member]) -> list[_Result | OperatorError]:
+def on_each[Result](function: Callable[[Member], Result], members: Sequence[Member]) -> list[Result | OperatorError]:
     """Call a function on all members in parallel. Return each result, or the OperatorError that it raised."""
 
-    def attempt(member: Member) -> _Result | OperatorError:
+    def attempt(member: Member) -> Result | OperatorError:
         try:
             return function(member)
         except OperatorError as error:

@@ -1,7 +1,5 @@
 """Values outside a node. Those of built-in modules are decoded, and those of other modules are passed through."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Poll a cluster until it reaches a state. Conditions return a description of what is wrong, or None."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Form a cluster from running nodes for `create`, which unlike `apply` leaves a formed one alone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace

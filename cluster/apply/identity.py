@@ -1,7 +1,5 @@
 """Check that the listed nodes are the cluster that a spec means, before anything is changed."""
 
-from __future__ import annotations
-
 from ..admin.catalog import NAME
 from ..errors import ClusterUnready, PlanError
 from .observe import Observation

@@ -1,7 +1,5 @@
 """Read the listed nodes and the other members, and sum them up as a `ClusterState`."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections import Counter

@@ -3,8 +3,6 @@
 A step follows from the current state alone, so any process can continue the work of another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT

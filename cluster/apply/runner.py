@@ -1,7 +1,5 @@
 """Run the planner's steps, until a cluster matches its spec or for ever."""
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator

@@ -1,7 +1,5 @@
 """The description of a cluster, and its file. Errors name the key, and never quote a secret."""
 
-from __future__ import annotations
-
 import json
 import os
 import re
@@ -10,7 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.cluster.catalog.model import USERS
@@ -25,7 +23,6 @@ from ..admin.plan import Address
 from ..admin.settings import canonical_name
 from ..errors import PlanError
 
-_T = TypeVar("_T")
 _TYPE_NAMES = {int: "an integer", str: "a string", list: "an array", dict: "a table"}
 _STORED_FIELDS = ("shards", "replicas", "durability", "entry_names", "replica_minimums")
 
@@ -68,7 +65,7 @@ class ClusterSpec:
             stored = json.loads(catalog[SPEC])
             fields = {key: stored[key] for key in _STORED_FIELDS}
             return cls(nodes=tuple(map(Address.parse, stored["nodes"])), name=catalog[NAME], **fields)
-        except (KeyError, ValueError, TypeError):
+        except KeyError, ValueError, TypeError:
             return None
 
 
@@ -102,7 +99,7 @@ def _reading(path: Path) -> Iterator[dict[str, Any]]:
         raise PlanError(f"{path}: {error}") from None
 
 
-def _require(key: str, value: object, kind: type[_T]) -> _T:
+def _require[T](key: str, value: object, kind: type[T]) -> T:
     if type(value) is not kind:
         raise PlanError(f"{key}: expected {_TYPE_NAMES[kind]}" + ", but it is missing" * (value is None))
     return value
@@ -120,7 +117,7 @@ def _parse_nodes(value: object, needed: int) -> tuple[Address, ...]:
         try:
             address = Address.parse(text)
             address.host.encode("idna")
-        except (PlanError, UnicodeError):
+        except PlanError, UnicodeError:
             raise PlanError(f"nodes[{index}]: expected HOST:PORT") from None
         if address in nodes:
             raise PlanError(f"nodes[{index}]: {address} is listed twice")

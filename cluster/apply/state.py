@@ -1,7 +1,5 @@
 """What the planner knows about a cluster, as immutable values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Self

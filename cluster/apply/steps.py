@@ -1,7 +1,5 @@
 """The changes that a plan consists of. Each can be interrupted, repeated, or run by two processes at once."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace

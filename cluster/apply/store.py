@@ -1,7 +1,5 @@
 """Write a file's content to the catalog, in one atomic change. Only a run without --watch does that."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager

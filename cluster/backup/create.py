@@ -4,8 +4,6 @@ Writes are paused on all primaries until every snapshot has started, which takes
 comes from a replica if it has one, after the replica has caught up.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

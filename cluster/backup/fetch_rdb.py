@@ -1,7 +1,5 @@
 """The replica's side of the replication protocol, for downloading a snapshot and the stream that follows it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import suppress

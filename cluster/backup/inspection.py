@@ -1,7 +1,5 @@
 """Check a node's directory, an RDB file, an AOF or a backup offline, and plan the repair of what is damaged."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The primaries of a cluster or a standalone server, and which of them serves each key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Load data files with a node's own loader, in this process and without changing them."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """Pause writes for a moment, so that several nodes can take their snapshots at the same point."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress

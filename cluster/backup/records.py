@@ -1,13 +1,11 @@
 """Read an RDB file with bounded memory, and turn its keys into the commands that create them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress, groupby, repeat
 from operator import itemgetter
-from typing import IO, NamedTuple, TypeVar
+from typing import IO, NamedTuple
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, pinned_slot_of
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
@@ -24,8 +22,6 @@ from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from ..admin.values import format_of, prepare_decoding, to_payload
 from ..errors import OperatorError
-
-Owner = TypeVar("Owner")
 
 DATABASES_MAX = 16_384
 _READ_BYTES = 1 << 17
@@ -70,7 +66,7 @@ class KeyGroup(NamedTuple):
     is_first: bool
     is_last: bool
 
-    def split(self, owners: Sequence[Owner], unsharded: Collection[int]) -> dict[Owner, KeyGroup]:
+    def split[Owner](self, owners: Sequence[Owner], unsharded: Collection[int]) -> dict[Owner, KeyGroup]:
         """Divide the keys among the owners of their slots."""
         shares: defaultdict[Owner, list[Entry]] = defaultdict(list)
         for slot, entry in zip(_slots_of(self.entries, self.database, unsharded), self.entries, strict=True):

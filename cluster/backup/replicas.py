@@ -4,8 +4,6 @@ A shard's nodes take snapshots at the same replication offset, so every differen
 pause only makes it likely that the offsets are equal. Snapshots whose offsets differ are discarded.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ The files are read twice. The first pass writes nothing: it checks that every pr
 formats that it is about to receive and has the memory for them, and that linked keys stay together.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

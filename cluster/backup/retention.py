@@ -1,7 +1,5 @@
 """Delete old backups, except the last one from before each loss of data."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from itertools import pairwise, zip_longest

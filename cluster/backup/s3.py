@@ -1,7 +1,5 @@
 """Objects in S3, with the part of `pathlib.Path`'s interface that backups use."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress

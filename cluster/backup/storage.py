@@ -1,7 +1,5 @@
 """Write and delete backups in a directory or in S3. In both, only a complete backup has a manifest."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

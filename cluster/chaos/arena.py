@@ -1,7 +1,5 @@
 """A local cluster under test, and the primitives from which faults are built."""
 
-from __future__ import annotations
-
 import random
 import re
 import threading

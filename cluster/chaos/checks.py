@@ -1,7 +1,5 @@
 """The checks of `chaos` and `verify`: pure functions from a history to the violations in it."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Each reports exactly what its contract lets it know about a request, so that `verify` tests that contract too.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 A process exits when its node dies. `refresh` restarts it against the new primary.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

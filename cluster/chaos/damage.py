@@ -1,7 +1,5 @@
 """What a failing disk does to a file. Each function takes its contents, which must not be empty."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """Inject a group of faults and wait for the cluster to heal: the step that both `chaos` and `verify` repeat."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ A fault touches only the shards that it was given, and always leaves one copy of
 Faults on different shards can therefore overlap without leaving the cluster's contract.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 import tempfile

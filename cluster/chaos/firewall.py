@@ -3,8 +3,6 @@
 All nodes listen on 127.0.0.1. Their datagrams are told apart by port, and their TCP connections by source address.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

@@ -3,15 +3,13 @@
 All times are seconds since the start of the run, on one monotonic clock.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, fields
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ..errors import OperatorError
 
@@ -112,7 +110,6 @@ class Incident:
 
 
 Event = Operation | FaultEvent | LossWindow | Snapshot | Incident
-E = TypeVar("E", bound=Event)
 
 _EVENT_TYPES: dict[str, type[Event]] = {
     "operation": Operation,
@@ -138,7 +135,7 @@ class History:
     def add(self, event: Event) -> None:
         self.events.append(event)
 
-    def select(self, kind: type[E]) -> Iterator[E]:
+    def select[E: Event](self, kind: type[E]) -> Iterator[E]:
         """Iterate over the events of one type."""
         return (event for event in self.events if isinstance(event, kind))
 

@@ -7,8 +7,6 @@ The search is Wing and Gong's, with Lowe's cache of visited configurations. It h
 - The operations of one pipeline take effect in the order sent.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass, replace

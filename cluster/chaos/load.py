@@ -1,7 +1,5 @@
 """Client threads that run workloads and record every operation in a history."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time
@@ -92,7 +90,7 @@ class Recorder:
             return Outcome.UNKNOWN, None, str(reply)
         try:
             return Outcome.OK, request.parse(reply), ""
-        except (ResponseError, ValueError, TypeError, IndexError):
+        except ResponseError, ValueError, TypeError, IndexError:
             detail = f"{self.name} got {reply!r:.200} for {request.function} of {request.key}"
             self.history.add(Incident("unexpected-reply", detail, self.history.now()))
             return Outcome.UNKNOWN, None, f"{reply!r:.200}"

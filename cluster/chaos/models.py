@@ -4,8 +4,6 @@ States and results are hashable and survive a round trip through JSON. Every mod
 returns the whole state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from typing import Any, ClassVar, Protocol
 

@@ -1,7 +1,5 @@
 """The driver of `chaos`: injects one fault at a time into a local cluster, and measures outages and lost writes."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -1,7 +1,5 @@
 """A self-contained HTML report of a `verify` run: verdict, timeline and the smallest violating histories."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Which faults are injected together, where and when: a pure function of the seed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

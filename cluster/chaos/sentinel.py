@@ -1,7 +1,5 @@
 """`verify --sentinel`: the workloads and checks of `verify`, with one fault at a time on servers under Sentinel."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Fingerprints of a node's keys, for comparing primaries, replicas and reloaded AOFs."""
 
-from __future__ import annotations
-
 import json
 from fnmatch import fnmatchcase
 from typing import Any

@@ -1,7 +1,5 @@
 """The driver of `verify`: runs workloads and overlapping faults on a temporary cluster, and returns the history."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """Workloads: generators of requests whose results a model can check."""
 
-from __future__ import annotations
-
 import json
 import random
 import secrets

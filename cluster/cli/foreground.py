@@ -1,7 +1,5 @@
 """Keep a local cluster attached to the terminal, or to a process supervisor."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -49,7 +47,7 @@ def attached(cluster: LaunchedCluster) -> Iterator[None]:
     except DirectoryLocked:
         must_stop = False  # The block has started nothing.
         raise
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         pass
     finally:
         if must_stop:

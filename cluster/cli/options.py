@@ -1,7 +1,5 @@
 """Options and context that the commands share: the target cluster, credentials and the console."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Ask for the missing options of `reshard`, with the questions of `redis-cli --cluster reshard`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Save the plan of a running reshard, so that repeating the command resumes it. Progress is read from the cluster."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, replace
 from pathlib import Path

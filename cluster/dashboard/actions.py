@@ -1,7 +1,5 @@
 """Preview and run actions. Each is a `pyredis-cluster` command in a child process, with the user's credentials."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import subprocess

@@ -1,7 +1,5 @@
 """The HTTP API. Every endpoint takes a JSON object by POST, and all but `login` require a session."""
 
-from __future__ import annotations
-
 import json
 import math
 import secrets
@@ -10,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from pyredis_cluster.client.protocol.error_texts import MAX_CLIENTS
@@ -50,8 +48,6 @@ VERIFY_WAIT_S = 0.5
 """How long a request waits for the verification of its user, which a frozen node can delay."""
 PROPOSAL_LIFETIME_S = 300.0
 EVENTS_SHOWN = 300
-
-Value = TypeVar("Value")
 
 
 class Dashboard:
@@ -166,7 +162,7 @@ class Dashboard:
         except NodeRefused as error:
             if error.code not in ("BUSY", "LOADING") and MAX_CLIENTS not in error.message:
                 self._logins.remove_if(lambda login: login.access == access)
-        except (NodeUnreachable, OverloadedError):
+        except NodeUnreachable, OverloadedError:
             pass
         ended.set()
 
@@ -275,7 +271,7 @@ class Dashboard:
             await _in_thread(authorize, self._any_address(), job, self._target.access)
 
 
-async def _in_thread(function: Callable[..., Value], *args: Any) -> Value:
+async def _in_thread[Value](function: Callable[..., Value], *args: Any) -> Value:
     """Call a function in a thread, bypassing Trio's shared queue. A `FairLimiter` must have admitted the caller."""
     return await trio.to_thread.run_sync(function, *args, limiter=trio.CapacityLimiter(1))
 
@@ -291,14 +287,14 @@ async def _read_body(request: Request) -> Json:
                 if len(data) > BODY_MAX_BYTES:
                     raise HTTPException(413, f"A request may have at most {BODY_MAX_BYTES:,} bytes.")
         body = json.loads(data)
-    except (ValueError, RecursionError, trio.TooSlowError, ClientDisconnect):
+    except ValueError, RecursionError, trio.TooSlowError, ClientDisconnect:
         body = None
     if not isinstance(body, dict):
         raise HTTPException(400, "Expected a JSON object.")
     return body
 
 
-def _field(body: Json, name: str, kind: type[Value]) -> Value:
+def _field[Value](body: Json, name: str, kind: type[Value]) -> Value:
     value = body.get(name)
     if type(value) is not kind:
         raise HTTPException(400, f"Expected the field '{name}' of type {kind.__name__}.")

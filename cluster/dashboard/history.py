@@ -1,7 +1,5 @@
 """The last hour of the cluster's figures, computed from successive INFO replies."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median

@@ -3,8 +3,6 @@
 Keys and values travel quoted as by redis-cli, so any bytes survive JSON and no control character reaches the page.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

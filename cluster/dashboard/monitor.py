@@ -3,8 +3,6 @@
 The cost to the nodes does not depend on the number of browsers.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence

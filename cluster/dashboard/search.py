@@ -1,7 +1,5 @@
 """The list of search indexes, and the query box."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -4,8 +4,6 @@ The browser sends its session in an `Authorization: Bearer` header, never in a c
 send that header, which rules out CSRF, and other servers on the same host never receive it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 import time

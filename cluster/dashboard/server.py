@@ -1,7 +1,5 @@
 """Serve the dashboard with Hypercorn."""
 
-from __future__ import annotations
-
 import ipaddress
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Describe a key of any type for the key browser."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The cluster-wide data that the pages show, as JSON values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any

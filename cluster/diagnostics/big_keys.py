@@ -1,7 +1,5 @@
 """Find the keys that use the most memory among a bounded sample."""
 
-from __future__ import annotations
-
 import heapq
 from dataclasses import dataclass
 

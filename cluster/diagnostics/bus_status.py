@@ -1,7 +1,5 @@
 """Summarize the health of the cluster bus from each node's CLUSTER INFO."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Apply the rules of `node/findings` to all nodes, and add the findings that need a comparison of nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Read the nodes' event logs and merge them into one timeline, ordered by the nodes' own clocks."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

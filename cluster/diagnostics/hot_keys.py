@@ -3,8 +3,6 @@
 A session that someone else started is read but not disturbed, while it runs and for SESSION_KEPT_MS afterwards.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass

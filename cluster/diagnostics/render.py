@@ -1,7 +1,5 @@
 """Render a cluster's status, layout and problems for a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The output of `status` for servers under Sentinel."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any
 

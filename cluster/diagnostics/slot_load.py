@@ -1,7 +1,5 @@
 """Measure the load of each slot for `rebalance --by`, and describe a plan that balances it."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

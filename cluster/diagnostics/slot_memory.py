@@ -1,7 +1,5 @@
 """Estimate how much memory a plan moves and whether it fits on the targets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
@@ -52,7 +50,7 @@ def _read_slot_stats_bytes(owner: Member, slots: set[int]) -> int | None:
         stats = dict(read_slot_stats(owner, set(owner.myself.slots) if "module_observers" in owner.info else slots))
         add_derived_memory(owner, stats)
         return sum(stats[slot][b"memory-bytes"] for slot in slots)
-    except (NodeRefused, KeyError):
+    except NodeRefused, KeyError:
         return None
 
 

@@ -1,7 +1,5 @@
 """Read the applications' commands in each node's slow log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

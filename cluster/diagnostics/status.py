@@ -1,7 +1,5 @@
 """The data that `status` prints as a table or as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The files by which a server and its users find each other, relative to the database's directory."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

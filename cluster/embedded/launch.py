@@ -1,7 +1,5 @@
 """Start the server process, and explain why it has failed."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

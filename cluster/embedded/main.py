@@ -1,7 +1,5 @@
 """The server process: a node that exits after its last user. Its standard input is the locked server.lock."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -1,7 +1,5 @@
 """`EmbeddedServer`. Opening a running server must be quick, so all that it does not need is imported late."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

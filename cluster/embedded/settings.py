@@ -1,7 +1,5 @@
 """The settings of an embedded server. They are stored by canonical name, with the values as they were given."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Turn AOF directories into snapshots of the data at some time, by replaying them on a node that serves no clients."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import tempfile

@@ -5,8 +5,6 @@ so it is persisted and replicated with the lane's data. CLUSTER IMPORTBATCH chan
 the checkpoint is the one that we last saw. A batch therefore cannot be applied twice, or after one that was lost.
 """
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Compare the keys and function libraries of a source with those of a cluster."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

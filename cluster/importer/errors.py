@@ -1,7 +1,5 @@
 """The importer's errors, and which failures it retries."""
 
-from __future__ import annotations
-
 from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
 
 _TRANSIENT_CODES = frozenset({

@@ -1,7 +1,5 @@
 """Recreate a source's search indexes from its replies to FT.INFO, which differ between Redis and Valkey."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -175,7 +173,7 @@ def _copy_index(source: AdminConnection, target: AdminConnection, name: bytes) -
     try:
         definition = Definition.from_info(source.call("FT.INFO", name))
         command = definition.to_command(name)
-    except (LookupError, ValueError, TypeError, AttributeError):
+    except LookupError, ValueError, TypeError, AttributeError:
         raise OperatorError("the source's FT.INFO does not show its whole definition") from None
     indexes = {*target.call("FT._LIST")}
     if name not in indexes:

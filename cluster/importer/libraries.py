@@ -4,8 +4,6 @@ While a node has the marker, it leaves expiry and eviction to the source, as a r
 expire there just before a delayed write to it, or a longer TTL, arrives.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

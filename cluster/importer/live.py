@@ -1,7 +1,5 @@
 """Import a running server or cluster: check the target, supervise one thread per source shard, and cut over."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time
@@ -9,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
@@ -42,8 +39,6 @@ CUTOVER_RETRY_S = 2 * TRIAL_PAUSE_S
 BACKLOG_ADVISED_BYTES = 64 << 20
 _DRAIN_POLL_S = 0.005
 _PING_BYTES = len(b"*1\r\n$4\r\nPING\r\n")
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +125,7 @@ class LiveImport:
             )
         return Cutover(took_s, self._pause_s - took_s)
 
-    def _retry(self, attempt: Callable[[], _Result]) -> _Result:
+    def _retry[Result](self, attempt: Callable[[], Result]) -> Result:
         last_problem = ""
         while True:
             try:

@@ -1,7 +1,5 @@
 """What the importer learns from the target about its modules, whose code it does not run."""
 
-from __future__ import annotations
-
 from typing import Any, NoReturn
 
 from pyredis_cluster.node.execution.command import FLAGS, Command, CommandTable, KeySpec

@@ -8,8 +8,6 @@ The source is ahead of the replay, so its value is used only once the replay has
 read, and only if no command on the way wrote the key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import groupby, islice
 from operator import itemgetter

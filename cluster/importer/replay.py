@@ -1,7 +1,5 @@
 """Turn the commands of a source shard's replication stream into writes to single slots of the target."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Read a server's keys with SCAN and DUMP, for `diff` and for sources that forbid PSYNC."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Copy and follow one source shard, resuming from the target's checkpoints after any failure."""
 
-from __future__ import annotations
-
 import tempfile
 import threading
 from collections import Counter

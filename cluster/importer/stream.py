@@ -1,7 +1,5 @@
 """Receive a source's replication stream and parse it into commands with offsets."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

@@ -3,8 +3,6 @@
 It is not for production: the CA key is stored next to the certificates that it signs.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Check, write and read a local node's redis.conf, whose paths must stay valid when the cluster is moved."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The directory of a local cluster: the names of its files, its lock, and its creation and removal."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

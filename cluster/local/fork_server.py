@@ -4,8 +4,6 @@ It has one thread, which makes forking safe and `die_with_parent` reliable. It e
 or dies. On a platform where a forked child must call exec, each node imports the modules itself.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

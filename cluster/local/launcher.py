@@ -3,8 +3,6 @@
 The directory can be moved or copied: each node runs in its own subdirectory, and its config has paths relative to that.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

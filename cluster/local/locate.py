@@ -1,7 +1,5 @@
 """Find the local cluster and nodes that a command refers to."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import socket
@@ -31,7 +29,7 @@ def local_clusters(command: NodeCommand | None = None) -> list[LaunchedCluster]:
             continue
         try:
             found.append(LaunchedCluster.load(directory, command))
-        except (LaunchError, OSError):
+        except LaunchError, OSError:
             continue
     return found
 

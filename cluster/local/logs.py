@@ -1,7 +1,5 @@
 """Merge the logs of several nodes by time, without loading them into memory."""
 
-from __future__ import annotations
-
 import heapq
 import os
 import re

@@ -4,10 +4,10 @@ A free port can be taken before the node binds it. Launchers therefore claim the
 `create` commands never choose the same one.
 """
 
-from __future__ import annotations
-
 import errno
+import os
 import random
+import re
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
@@ -22,6 +22,8 @@ BUS_PORT_OFFSET = 10_000
 GATEWAY_PORT_OFFSET = 500
 """The gateway port of a local node is the client port plus this offset."""
 PORT_MAX = 65_535 - BUS_PORT_OFFSET
+PORT_RANGE_VARIABLE = "PYREDIS_CLUSTER_PORT_RANGE"
+"""The environment variable that limits the choice of client ports, as in `20000-20400`."""
 # The lowest port and the number of attempts for `--port 0`.
 _CHOSEN_PORT_MIN = 10_000
 _CHOICES_MAX = 200
@@ -82,8 +84,16 @@ def require_free_ports(bind: str, port: int, gateway_port: int | None = None, *,
 def _list_candidates(count: int) -> range:
     """Return the possible first ports of `count` nodes.
 
-    They are below the ephemeral range if possible, so that no outgoing connection takes the port of a stopped node.
+    They are in the range that `PORT_RANGE_VARIABLE` gives. Without it, they are below the ephemeral range if possible,
+    so that no outgoing connection takes the port of a stopped node.
     """
+    if text := os.environ.get(PORT_RANGE_VARIABLE):
+        match = re.fullmatch(r"([0-9]{1,5})-([0-9]{1,5})", text)
+        if match and (candidates := range(int(match[1]), int(match[2]) - count + 2)):
+            return candidates
+        raise LaunchError(
+            f"{PORT_RANGE_VARIABLE} is '{text}': expected FIRST-LAST, with room for {count} or more ports"
+        )
     last = platform.read_first_ephemeral_port() - BUS_PORT_OFFSET - count
     return range(_CHOSEN_PORT_MIN, (last if last >= _CHOSEN_PORT_MIN else PORT_MAX - count) + 1)
 

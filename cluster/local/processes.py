@@ -1,7 +1,5 @@
 """Manage detached processes. They are identified by PID and start time, so a reused PID is never signalled."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess
@@ -83,7 +81,7 @@ def has_lost_cwd(process: ProcessHandle) -> bool:
     """Return whether a process is running in a directory that has been deleted."""
     try:
         return is_alive(process) and is_cwd_deleted(psutil.Process(process.pid))
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return False
 
 

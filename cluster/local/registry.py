@@ -3,8 +3,6 @@
 If the home directory is read-only, clusters still work but are not listed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Restart a cluster one node at a time without downtime, to upgrade it or to change a start-up setting."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Choose the nodes that `scale` adds or removes. The choice is saved, and progress is read from the cluster."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass
 from statistics import median_high

@@ -1,7 +1,5 @@
 """The configuration of local Sentinels."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 

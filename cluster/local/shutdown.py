@@ -1,7 +1,5 @@
 """Shut local nodes down, and find out whether each has saved its data."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Spawn the processes of local nodes, and wait until they serve."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress

@@ -1,7 +1,5 @@
 """The cluster that the command line or the dashboard acts on."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path

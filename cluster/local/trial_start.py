@@ -4,8 +4,6 @@ Its arguments are the config file and the ports of the running node. It builds a
 of checks to keep up to date. That server has a new ID and scratch files, and never runs.
 """
 
-from __future__ import annotations
-
 import shutil
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Apply slot repairs: assign owners, finish interrupted migrations, collect stray keys and close open slots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 

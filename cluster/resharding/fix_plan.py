@@ -3,8 +3,6 @@
 After the repairs every slot is closed, has one owner, and has all of its keys on that owner.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

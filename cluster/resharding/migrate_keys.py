@@ -3,8 +3,6 @@
 Every step can be repeated after an interruption. A key is deleted only after its copy is acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from pyredis_cluster.client.protocol.errors import AskError, ResponseError

@@ -3,8 +3,6 @@
 The source streams the slots to the target and then transfers them in one step. Until then it remains their owner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any

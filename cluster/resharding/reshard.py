@@ -4,8 +4,6 @@ The topology is read again before each batch, and a slot is done when its target
 the migration waits for its shard to have a primary again.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress

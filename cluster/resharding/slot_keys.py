@@ -1,7 +1,5 @@
 """Count the keys of slots across all databases of a node (`cluster-databases`)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 

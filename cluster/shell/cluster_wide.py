@@ -1,7 +1,5 @@
 """Run the commands that concern several shards, and merge their replies."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """Parse COMMAND DOCS for the shell's completion, syntax hints and help, and COMMAND INFO to classify a command."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass

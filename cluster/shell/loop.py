@@ -1,7 +1,5 @@
 """The read-eval-print loop of `open`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence

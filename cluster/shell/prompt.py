@@ -3,8 +3,6 @@
 It uses prompt_toolkit because `readline` is missing from some Python builds and cannot show hints.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

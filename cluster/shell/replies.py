@@ -3,8 +3,6 @@
 hiredis cannot be used here, because it returns the same bytes for the status `OK` and the string "OK".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from io import BufferedIOBase

@@ -4,8 +4,6 @@ The user, RESP version and database are restored on each new node. A command is 
 run. Commands such as KEYS and FLUSHALL cover all shards, and those such as MGET are split by slot.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Callable, Iterator, Sequence

@@ -9,8 +9,6 @@ with LocalCluster(shards=3, replicas=1) as cluster:
 The bundled pytest plugin provides them as fixtures such as `redis_cluster` and `redis_node`.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

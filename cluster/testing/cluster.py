@@ -1,7 +1,5 @@
 """A cluster of real node processes for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 

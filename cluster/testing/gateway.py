@@ -1,7 +1,5 @@
 """The `pyredis-gateway` process behind `LocalCluster.gateway_url`, which outlives any node."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from pyredis_cluster.node.host import log_texts

@@ -3,8 +3,6 @@
 Addresses stay the same until `stop`, even when nodes are replaced, because the application under test may keep them.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import itertools
 import os
@@ -21,7 +19,7 @@ from functools import cached_property, partial
 from math import inf
 from pathlib import Path
 from types import ModuleType, TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Self
 from urllib.parse import quote, urlencode
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -45,9 +43,6 @@ from .faults.kinds import find_fault
 from .gateway import Gateway
 from .supervisor import Handle, Supervisor, get_supervisor, supervised
 from .workspace import get_workspace
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 HOST = "127.0.0.1"
 Settings = Mapping[str, str | int]
@@ -640,7 +635,9 @@ class Lifecycle(Handle, ABC):
         return self._group.resolve_command(name)
 
     @supervised
-    def _use_injector(self, method: Callable[Concatenate[Injector, P], T], *args: P.args, **options: P.kwargs) -> T:
+    def _use_injector[**P, T](
+        self, method: Callable[Concatenate[Injector, P], T], *args: P.args, **options: P.kwargs
+    ) -> T:
         return method(self._group.injector, *args, **options)
 
     @supervised

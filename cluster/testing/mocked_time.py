@@ -1,7 +1,5 @@
 """Make the data clock follow the time that freezegun or time-machine shows to a test (`redis_follow_time`)."""
 
-from __future__ import annotations
-
 import sys
 from calendar import timegm
 from collections.abc import Callable

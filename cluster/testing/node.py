@@ -1,7 +1,5 @@
 """The nodes of a test cluster, and the faults that a test can inject into them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta

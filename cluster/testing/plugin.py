@@ -4,8 +4,6 @@ pytest loads this module in every project that has the package installed, so it 
 uses a fixture.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import re
@@ -16,7 +14,7 @@ from contextlib import ExitStack, suppress
 from copy import copy
 from io import FileIO
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -41,7 +39,6 @@ else:
     except ImportError:
         async_fixture = pytest.fixture
 
-Shared = TypeVar("Shared", bound="Lifecycle")
 _started: pytest.StashKey[dict[str, list[Lifecycle]]] = pytest.StashKey()
 """In the stash of a test or the session: the clusters and servers of that scope, by the name of their fixture."""
 _error_record: pytest.StashKey[Path] = pytest.StashKey()
@@ -300,7 +297,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
 
     try:
         item.stash[_sweep] = ItemSweep(item, lambda: _find_used(item), before_rerun)
-    except (TypeError, ValueError):  # The fixture raises it again, as an error of this test alone.
+    except TypeError, ValueError:  # The fixture raises it again, as an error of this test alone.
         return None
     if item.config.getoption("setuponly", False):
         return None
@@ -318,7 +315,7 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
     if _sweep not in item.stash:
         yield
         return
@@ -347,7 +344,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 # Reports
 
 
-def _track(started: Shared, request: pytest.FixtureRequest) -> Shared:
+def _track[Shared: "Lifecycle"](started: Shared, request: pytest.FixtureRequest) -> Shared:
     """Record that the requesting fixture provides a cluster or server, and let that follow the test's time."""
     request.node.stash.setdefault(_started, {}).setdefault(request.fixturename, []).append(started)
     if request.scope == "function" and request.config.getini("redis_follow_time"):
@@ -386,7 +383,7 @@ def _fail(report: pytest.TestReport, title: str, text: str) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)  # older versions of pytest lack `wrapper=True`
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     report: pytest.TestReport = (yield).get_result()
     used = _find_used(item)
     if report.when == "call":

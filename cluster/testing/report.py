@@ -1,7 +1,5 @@
 """Format the status, last commands and logs of nodes for the report of a failed test."""
 
-from __future__ import annotations
-
 import io
 from collections import deque
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """A primary, its replicas and their Sentinels, as real processes for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from ..admin.plan import Address

@@ -7,8 +7,6 @@ built-in modules underneath `os` and `socket`, which test tools leave alone.
 Each call has a socket pair of its own, so threads and forked children can call at the same time.
 """
 
-from __future__ import annotations
-
 import _socket
 import atexit
 import os
@@ -21,14 +19,13 @@ from contextlib import closing, suppress
 from functools import wraps
 from io import BytesIO
 from pickle import Pickler, Unpickler
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from ..errors import LaunchError, OperatorError
 
 if TYPE_CHECKING:
     from .group import NodeGroup
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 READY = b"+"
 """Sent by the supervisor when it has started, and when it has received the socket of a call."""
 _READY_TIMEOUT_S = 60.0
@@ -51,7 +48,7 @@ class Handle:
         return object.__new__, (cls,), {name: getattr(self, name) for name in self._COPIED}
 
 
-def supervised(method: Method) -> Method:
+def supervised[Method: Callable[..., Any]](method: Method) -> Method:
     """Make a method of a `Handle` run in the supervisor while its nodes are started."""
 
     @wraps(method)

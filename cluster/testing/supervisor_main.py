@@ -1,7 +1,5 @@
 """The supervisor process, which has the real state of a test process's clusters. See `supervisor`."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """The fork server and temporary directory that all clusters of a supervisor share. Neither outlives it."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import threading

@@ -94,7 +94,7 @@ class Shop:
                 value = cache.get(key)
         except ValueError:
             return HTTPStatus.BAD_REQUEST, None
-        except (UnavailableError, BacklogFullError):
+        except UnavailableError, BacklogFullError:
             return HTTPStatus.SERVICE_UNAVAILABLE, None
         return HTTPStatus.NOT_FOUND if value is None else HTTPStatus.OK, value
 

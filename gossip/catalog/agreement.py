@@ -11,8 +11,6 @@ node *catches up* before it proposes again. That also shows that the earlier mem
 docs/internals/catalog.md has the argument.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from hashlib import blake2b
 from math import inf

@@ -5,8 +5,6 @@ that they could form a majority and elect a successor. After a start, a stall or
 confirmed by a majority. A restarted primary also waits until its copy of the data has been chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..model.config import ClusterConfig

@@ -1,7 +1,5 @@
 """Check that this node's view of the cluster is current, before it acts on a view that may be stale."""
 
-from __future__ import annotations
-
 from math import inf
 
 from ..model.config import ClusterConfig

@@ -17,8 +17,6 @@ datagrams. In an overloaded cluster every member looks suspect, so the reaction 
 load: timeouts follow the round-trip time, and indirect probes, urgent rumors and repeated reports are rate-limited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import islice

@@ -1,7 +1,5 @@
 """Choose the recipients of failure reports."""
 
-from __future__ import annotations
-
 from ..model.member import ClusterNode
 from ..model.view import ClusterView
 

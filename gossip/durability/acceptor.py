@@ -1,7 +1,5 @@
 """The voter's side of the agreement on a shard's leader and in-sync set. `leadership` is the proposer."""
 
-from __future__ import annotations
-
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message, Rumor, RumorKind
 from ..model.sync_set import SyncSet

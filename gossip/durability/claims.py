@@ -6,8 +6,6 @@ if it has granted no later epoch for any of those slots. From then on it grants 
 Epochs thus act as Paxos ballots: the vote is the first phase, and the confirmation the second.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

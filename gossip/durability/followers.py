@@ -7,8 +7,6 @@ A read needs a *lease* from every follower, which is its promise not to commit a
 assumes only that monotonic clocks run, at rates within LEASE_MARGIN of each other.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from typing import Final

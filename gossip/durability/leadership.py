@@ -6,8 +6,6 @@ it to take over and keeps its replicas from syncing. In sync mode the promises a
 the primary leads once a set of its own has been chosen.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import inf
 from typing import Final

@@ -5,8 +5,6 @@ send explicit rejections, so an election needs no timeout, and a lost one is ret
 primaries fail together, each shard uses its own epochs, so their elections do not compete.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final

@@ -4,8 +4,6 @@ A replica that reaches the offset at which writes were paused has every acknowle
 own vote, which the primary casts only during that pause. A primary that has voted resumes only under a later epoch.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 from types import NoneType

@@ -8,8 +8,6 @@ In sync mode this needs `cluster-allow-data-loss`. A replica cannot know that th
 so it could erase the last copy of acknowledged writes.
 """
 
-from __future__ import annotations
-
 from ..detection.cluster_state import Health
 from ..detection.detector import Detector
 from ..model.config import ClusterConfig

@@ -7,8 +7,6 @@ As in Valkey, a primary without slots fails over too, because it may hold the ke
 claims cannot show which node leads such a shard, so its primary is the member that was promoted last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -5,8 +5,6 @@ and the initiator sends those records. A frame is a 4-byte length, an authentica
 side chooses a nonce that the other's next frame must repeat, so a replayed exchange has no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Apply received rumors to local state. Each names a record version, so duplicates and reordering are harmless."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..detection.detector import Detector

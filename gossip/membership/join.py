@@ -4,8 +4,6 @@ Every PONG carries a digest of its sender's state. If the digests keep differing
 state over TCP, which repairs any loss or partition.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import islice
 from math import inf

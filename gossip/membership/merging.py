@@ -1,7 +1,5 @@
 """Apply what peers report about a member: its record, its failure or its removal."""
 
-from __future__ import annotations
-
 from ..detection.detector import Detector
 from ..failover.roles import Roles
 from ..model.effects import RivalSeen, SlotMapChanged

@@ -8,8 +8,6 @@ A member that restarts at a new address announces it to its peers. That fails in
   cannot reach it reports the source address of its datagrams.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import Final

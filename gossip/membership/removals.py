@@ -4,8 +4,6 @@ Each has one entry, and the higher version wins, so members converge without a m
 without those that preceded it: a sync carries all of them, and a rumor applies only to the state that it was made in.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Any, Final
 

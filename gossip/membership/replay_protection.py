@@ -5,8 +5,6 @@ ID only triggers a challenge, which replayed datagrams cannot answer. A reply to
 than the request.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -3,8 +3,6 @@
 The first node to claim slots fixes the value, and every other member adopts it, whatever its own configuration says.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Final
 

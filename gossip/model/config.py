@@ -3,8 +3,6 @@
 The derived periods scale with the node timeout, so that several probes always fit into it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -4,8 +4,6 @@ A delta has the record's other fields, its last few slot changes and the hash of
 the base versions requests a full sync instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import replace
 from typing import Any

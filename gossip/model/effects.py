@@ -4,8 +4,6 @@
 undo. Role changes and pauses come next, and sends last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Exceptions of the cluster core."""
 
-from __future__ import annotations
-
 
 class ClusterError(Exception):
     """An admin command was rejected. The message has no leading error code."""

@@ -1,7 +1,5 @@
 """The interfaces that the driver provides to the core."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import NamedTuple, Protocol
 

@@ -5,8 +5,6 @@ version, so a member clears it everywhere by raising its version. Records and ma
 exchanged their state agree.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from hashlib import blake2b

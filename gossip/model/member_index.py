@@ -1,7 +1,5 @@
 """Cached views of the members, so that handling a datagram or a tick does not take O(members) time."""
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ Anything else is dropped and counted before it can have an effect. The kinds and
 version adds are covered by the tag, and then ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum

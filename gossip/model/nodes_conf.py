@@ -9,8 +9,6 @@ State that Redis's format has no field for goes into the `vars` line, where Redi
 The last one, `checksum`, is the CRC-32 of everything before it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """The position of a copy of a shard's data, and what a node reports about its copy."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """The version of everything that members send to each other. docs/internals/protocol.md says how to change it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 PROTOCOL_VERSION: Final = 10

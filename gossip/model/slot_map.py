@@ -5,8 +5,6 @@ therefore have the same map. The only exception is a *hint*: CLUSTER SETSLOT or 
 short time, in which the owner's own announcement should arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from . import slot_set

@@ -1,7 +1,5 @@
 """Sets of slots as integers in which bit `n` stands for slot `n`, and their wire encoding."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from .errors import Dropped

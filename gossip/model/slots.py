@@ -1,7 +1,5 @@
 """Map keys to hash slots as the Redis Cluster specification defines it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import count

@@ -1,7 +1,5 @@
 """Bus statistics for CLUSTER INFO and INFO. Recording is cheap and memory use is bounded."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """A shard's in-sync set, and its encoding for datagrams and nodes.conf."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from hashlib import blake2b
 from struct import Struct

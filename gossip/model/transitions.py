@@ -1,14 +1,9 @@
 """The legal moves of a state machine, as a table."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
-from typing import Generic, TypeVar
-
-S = TypeVar("S")
 
 
-class Transitions(Generic[S]):
+class Transitions[S]:
     """Lists, for each state, the states that may follow it. A state may follow itself only if its row says so.
 
     A machine keeps its state in one field, and changes it with `self.state = TRANSITIONS.move(self.state, new)`.

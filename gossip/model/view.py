@@ -1,7 +1,5 @@
 """The members, epochs and slot owners as one node knows them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .member import CatalogStamp, ClusterNode, NodeRecord

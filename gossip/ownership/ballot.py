@@ -1,7 +1,5 @@
 """Collect the votes for an election, an epoch reservation, a promise, an in-sync set or a claim."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Change a primary's config epoch, with or without a vote. Collisions are resolved by Redis's rule."""
 
-from __future__ import annotations
-
 from ..model.member import ClusterNode
 from ..model.view import ClusterView
 from ..state.records import Records

@@ -6,8 +6,6 @@ and those that agree no longer elect a successor in an earlier one. Half of the 
 them died and was forgotten, the other half would be a majority.
 """
 
-from __future__ import annotations
-
 from ..model.effects import EpochReserved
 from ..model.interfaces import Rng
 from ..model.member import ClusterNode

@@ -5,8 +5,6 @@ deletes the keys that it has left, unless it marks the slot as importing. So the
 has none, and keeps claiming it until the source has released it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -9,8 +9,6 @@ the imported keys, and the claim would win when the target returned. Voters ther
 an *offer*, and replace a failed target only once they have seen its claim or an epoch that overrides it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

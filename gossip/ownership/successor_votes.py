@@ -7,8 +7,6 @@ So a voter saves its vote for B, and sends the epoch in each PONG to A until B h
 nodes that confirm A include one of B's voters. While A knows of such a vote, it needs a higher config epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

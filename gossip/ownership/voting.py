@@ -11,8 +11,6 @@ node does not vote until the other nodes have confirmed it. The node then votes 
 have voted before.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from hashlib import blake2b

@@ -4,8 +4,6 @@ This is where the durability modes differ. Each has a section that says which co
 A shard in sync mode follows the async policy until it has an in-sync set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from dataclasses import replace
 

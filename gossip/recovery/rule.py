@@ -1,7 +1,5 @@
 """The rule that chooses among the copies of a shard. Elections, restarts and the operator's tools all call `choose`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

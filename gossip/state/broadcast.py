@@ -6,8 +6,6 @@ piggybacked on O(log n) later datagrams. Anti-entropy repairs whatever is still 
 Eager sends are rate-limited, so that the rumors of a mass failure are batched into fewer datagrams.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from math import ceil, inf, log10

@@ -1,7 +1,5 @@
 """The driver's time, how long to wait for other members, and when the core has to run next."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..model.config import ClusterConfig

@@ -1,7 +1,5 @@
 """Everything that leaves the core: effects, datagrams, rumors and requests to save nodes.conf."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from math import inf

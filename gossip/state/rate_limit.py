@@ -1,7 +1,5 @@
 """A token bucket for traffic that a single failure needs at once, but a mass failure must not multiply."""
 
-from __future__ import annotations
-
 from math import inf
 
 

@@ -1,7 +1,5 @@
 """Store members' records, and publish this node's own."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -4,8 +4,6 @@ Each set is a Paxos register whose acceptors are the voters. `durability` has th
 The mode and the sets also spread by gossip, and are part of the state digest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final

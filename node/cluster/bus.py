@@ -1,7 +1,5 @@
 """Connect the cluster core to the other members, and tick it when its deadlines are due."""
 
-from __future__ import annotations
-
 import logging
 import socket
 

@@ -3,8 +3,6 @@
 They are a superset of Redis's. No value contains a colon, because clients split the lines there.
 """
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import KIND_NAMES

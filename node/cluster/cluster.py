@@ -3,8 +3,6 @@
 A method that changes the core has also saved and announced the change when it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from pyredis_cluster.gossip import admin

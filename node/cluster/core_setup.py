@@ -1,7 +1,5 @@
 """Create the cluster core from nodes.conf and the node's directives, and keep it in step with CONFIG SET."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 

@@ -1,7 +1,5 @@
 """The critical sections around the cluster core. A node that went on after a bug could act on half of a decision."""
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip.model.errors import ClusterError, Dropped
 
 from ..host.internal_errors import CriticalSection

@@ -1,7 +1,5 @@
 """Carry out what the core decides about this node's role and slots."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass

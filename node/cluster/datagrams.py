@@ -5,8 +5,6 @@ round trip. Anyone can forge such an ICMP error, so it must quote the tag of a r
 that datagram's path have seen.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import ipaddress
@@ -114,7 +112,7 @@ class BusSockets:
         for _ in range(SEND_ATTEMPTS):
             try:
                 sock.sendto(data, address)
-            except (BlockingIOError, InterruptedError, socket.gaierror):
+            except BlockingIOError, InterruptedError, socket.gaierror:
                 return
             except OSError:  # The error may belong to an earlier datagram.
                 self.error_seen = True
@@ -145,7 +143,7 @@ class BusSockets:
         for _ in range(DRAIN_MAX):
             try:
                 data, source = sock.recvfrom(RECEIVE_MAX_BYTES)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return
             except OSError:
                 self.error_seen = True

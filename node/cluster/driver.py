@@ -4,8 +4,6 @@ The core gets its inputs in the Trio thread, and never during a script or a writ
 handoff can interrupt one.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Keep a copy of a running node's directory from starting under that node's ID."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Apply the core's decisions on leadership and durability to commands, replies and the replication stream."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """The most recent cluster events that this node has seen, for CLUSTER EVENTS. They are kept in memory only."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import takewhile
 from typing import NamedTuple

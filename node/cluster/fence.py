@@ -1,7 +1,5 @@
 """Keep a primary that may have been replaced from acknowledging writes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ The initiator sends its purpose and a nonce, the responder a nonce, and the init
 with an HMAC of all that has been sent. So a stranger receives nothing, and a replayed greeting gets only a nonce.
 """
 
-from __future__ import annotations
-
 import hmac
 from enum import Enum
 from typing import Final

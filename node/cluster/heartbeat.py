@@ -4,8 +4,6 @@ A single call, such as the sort of a large set, can hold the GIL for longer than
 therefore signed in advance, and the C extension sends them without the GIL.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -8,8 +8,6 @@ two conditions hold:
 2. A lease covers the time at which the batch was made. No successor can have had later writes at that time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack

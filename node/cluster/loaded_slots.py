@@ -1,7 +1,5 @@
 """Compare the loaded keys with nodes.conf at startup (Redis: verifyClusterConfigWithData)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

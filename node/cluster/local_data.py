@@ -1,7 +1,5 @@
 """What the cluster core may ask about this node's data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot

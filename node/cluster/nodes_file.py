@@ -1,7 +1,5 @@
 """Lock, load and atomically replace nodes.conf."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -3,8 +3,6 @@
 A command with a permit runs directly if its slot is marked in the `served_in` table. All others go through `redirect`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The secret that authenticates the cluster bus, and what a node may do without one."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 from collections.abc import Callable

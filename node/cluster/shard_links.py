@@ -3,8 +3,6 @@
 All clients share them. Each is opened on first use.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from typing import Final

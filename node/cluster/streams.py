@@ -4,8 +4,6 @@ Exchanges are limited in number and duration. A failed one is not retried, becau
 another. A peer gets nothing but a `Handshake` until it has proved the secret, and cannot displace those that have.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket
@@ -107,7 +105,7 @@ class BusStreams:
             await trio.lowlevel.wait_readable(listener)
             try:
                 sock, source = listener.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 continue
             except OSError as error:
                 log.debug("Accepting a cluster state exchange: %s", error)

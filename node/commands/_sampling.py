@@ -1,7 +1,5 @@
 """The replies of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER, which a negative count can make arbitrarily long."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -4,8 +4,6 @@ Bit 0 is the most significant bit of the first byte. A string becomes a `bytearr
 modified in place. BITFIELD parses all its operations before it runs any, and only grows the string when it writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from math import inf

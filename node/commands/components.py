@@ -3,10 +3,7 @@
 The server passes the component once, at start-up. mypy checks that it has it, and that the handler accepts it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TypeVar
 
 from ..execution.client import Client
 from ..execution.command import CommandDecorator
@@ -14,11 +11,10 @@ from ..server.base import Server
 from ..server.data_node import DataNode
 from ..server.dataless import SentinelServer
 
-S = TypeVar("S", bound=Server)
-T = TypeVar("T")
 
-
-def _taking(kind: type[S], get: Callable[[S], T]) -> CommandDecorator[Callable[[T, Client, list[bytes]], bytes]]:
+def _taking[S: Server, T](
+    kind: type[S], get: Callable[[S], T]
+) -> CommandDecorator[Callable[[T, Client, list[bytes]], bytes]]:
     def get_component(server: Server) -> T:
         assert isinstance(server, kind), f"the command needs a {kind.__name__}"
         return get(server)

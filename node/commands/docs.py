@@ -1,7 +1,5 @@
 """The replies of COMMAND INFO, COMMAND DOCS and HELP subcommands, generated from the command definitions."""
 
-from __future__ import annotations
-
 from ..execution.acl.categories import acl_categories
 from ..execution.client import Client
 from ..execution.command import FLAGS, Command, KeySpec, subcommands_of

@@ -4,8 +4,6 @@ A geospatial index is an ordinary sorted set whose scores are 52-bit geohashes. 
 most nine geohash cells, not the whole set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import itemgetter
 

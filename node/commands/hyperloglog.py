@@ -3,8 +3,6 @@
 A HyperLogLog is a string in Redis's format, which `storage.types.hyperloglog` implements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..execution.client import CLIENT_PRIMARY, Client

@@ -4,8 +4,6 @@ Removing a list's last element deletes its key. Commands that pop from several k
 Blocking commands are propagated as their non-blocking forms and never block inside a transaction.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice
 

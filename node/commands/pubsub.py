@@ -1,7 +1,5 @@
 """Pub/sub commands (Redis: pubsub.c)."""
 
-from __future__ import annotations
-
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 
 from ..execution.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client

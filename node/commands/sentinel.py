@@ -1,7 +1,5 @@
 """The commands that only a Sentinel has: SENTINEL, and its own PUBLISH and ROLE (Redis: sentinel.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from copy import deepcopy

@@ -4,8 +4,6 @@ Removing a set's last member deletes its key. In commands on several sets, a mis
 another type is always an error.
 """
 
-from __future__ import annotations
-
 from ..execution.client import Client
 from ..execution.command import command, key, keys, numkeys
 from ..execution.scope import scan_collection

@@ -1,7 +1,5 @@
 """Transactions: MULTI, EXEC, DISCARD, WATCH, UNWATCH (Redis: multi.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ..execution.client import Client, Transaction

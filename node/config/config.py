@@ -4,8 +4,6 @@ Each directive's parsed value is an attribute, such as `config.cluster_node_time
 value is rejected, none changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sys

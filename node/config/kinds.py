@@ -3,8 +3,6 @@
 Directives are stateless and their values are never mutated, so restoring the old value is a complete rollback.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from enum import Flag, auto

@@ -4,8 +4,6 @@ The file is replaced atomically. Default values are only written if the file alr
 unrecognized lines are commented out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Directives with their own syntax, such as save, bind, dir and replicaof."""
 
-from __future__ import annotations
-
 import locale
 import math
 import os
@@ -70,7 +68,7 @@ class Collation(Directive):
     def effect(self, value: Any) -> str:
         try:
             locale.setlocale(locale.LC_COLLATE, value)
-        except (locale.Error, ValueError):
+        except locale.Error, ValueError:
             if value:  # many containers set a locale that is not installed
                 raise ConfigError("Invalid locale name") from None
         return str(value)

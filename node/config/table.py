@@ -7,8 +7,6 @@ A directive that is not implemented is flagged IGNORED or REJECTED. `tests/style
 code reads each of the others.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

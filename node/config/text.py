@@ -1,7 +1,5 @@
 """Conversion of redis-server's command-line options to config file lines."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 A component adds its check only while that state lasts, so a healthy primary runs none of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntEnum, auto
 

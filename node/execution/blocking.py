@@ -5,8 +5,6 @@ wait for it are simply run again, in order of arrival, and stay blocked if they 
 `Clock.monotonic_ms`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import count
 

@@ -3,8 +3,6 @@
 This module does no I/O. Replication and AOF loading use a `Client` without a connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 There is no fixed reply buffer, so `rbs`, `rbp` and `obl` are 0 and all pending output counts in `omem`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import sys

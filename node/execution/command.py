@@ -4,14 +4,12 @@ A command is one function under node/commands/ with the `command` decorator. Dis
 documentation are all derived from that definition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, fields
 from functools import wraps
 from operator import attrgetter
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND
 
@@ -379,18 +377,16 @@ class Command:
         return CommandError(f"wrong number of arguments for '{self.name}' command")
 
 
-_Handler = TypeVar("_Handler", bound=Callable[..., bytes])
-
 registered: list[Command] = []
 
 
 @dataclass(frozen=True)
-class CommandDecorator(Generic[_Handler]):
+class CommandDecorator[Handler: Callable[..., bytes]]:
     """Registers handlers of one type."""
 
     get_component: Callable[[Any], object] | None
 
-    def __call__(
+    def __call__[Function: Callable[..., bytes]](
         self,
         name: str,
         *,
@@ -404,7 +400,7 @@ class CommandDecorator(Generic[_Handler]):
         tips: tuple[str, ...] = (),
         find_keys: KeyFinder | None = None,
         effective_flags: Callable[..., Command] | None = None,
-    ) -> Callable[[_Handler], _Handler]:
+    ) -> Callable[[Function], Function]:
         """Register the decorated function as a command.
 
         The function's docstring is the source of COMMAND DOCS: the syntax and reply on its first line, then a summary
@@ -424,7 +420,7 @@ class CommandDecorator(Generic[_Handler]):
             effective_flags: Determines the flags of a particular call, as for EVAL. It takes the component too.
         """
 
-        def register(function: _Handler) -> _Handler:
+        def register(function: Function) -> Function:
             registered.append(
                 Command(
                     name=name,

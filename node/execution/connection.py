@@ -4,8 +4,6 @@ Commands run in time slices with bounded output. Parsed commands that do not fit
 again until they have run. After `close`, nothing is read, run or sent.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket
@@ -202,7 +200,7 @@ class Connection:
         size = STRANGER_READ_BYTES if client.is_stranger else READ_CHUNK_LARGE_BYTES if is_large else READ_CHUNK_BYTES
         try:
             data = self.sock.recv(size)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             self._on_read_failed(error.errno)
@@ -408,7 +406,7 @@ class Connection:
         """Send what the socket accepts and return the number of bytes. An error closes the connection."""
         try:
             sent = self.sock.send(data)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return 0
         except OSError as error:
             self._on_write_failed(error.errno)
@@ -435,7 +433,7 @@ class Connection:
         assert not self.held_bytes, "this output has not passed the commit barrier"
         try:  # This is `_send`, inlined because it runs for every batch of replies.
             sent = self.sock.send(self.client.out)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             sent = 0
         except OSError as error:
             self._on_write_failed(error.errno)

@@ -1,7 +1,5 @@
 """What nearly every component of a node needs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..config.config import Config

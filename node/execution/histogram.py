@@ -1,7 +1,5 @@
 """Command latency histograms, on a logarithmic scale of nanoseconds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 STEP_BITS = 4

@@ -1,7 +1,5 @@
 """What a `Client` refers to in the packages above. The implementing classes document the methods."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum

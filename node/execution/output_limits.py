@@ -7,8 +7,6 @@ A large reply is checked while it is being built. A read stops at the limit. A w
 it finishes, and its reply is dropped.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from typing import TYPE_CHECKING

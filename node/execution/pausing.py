@@ -3,8 +3,6 @@
 Each purpose has its own pause, so CLIENT UNPAUSE cannot end a failover's. No key expires during a pause.
 """
 
-from __future__ import annotations
-
 import enum
 
 FOREVER_MS = 1 << 53

@@ -5,8 +5,6 @@ process. These helpers hide both from gateway clients. From direct clients they 
 migration is still importing or purging, as Valkey does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from pyredis_cluster.gossip.model import slot_set

@@ -5,8 +5,6 @@ carry one, only what is recognized as harmless is shown. Of any other that can w
 after a word that announces a password.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

@@ -4,8 +4,6 @@
 `name [name ...]` is repeatable.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field, replace
 

@@ -1,7 +1,5 @@
 """Every kind of finding. After a change, run `make alerts` to regenerate the alert rules."""
 
-from __future__ import annotations
-
 from enum import Enum, unique
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """The rules about the members as a whole: the majority, slot coverage and placement."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import ceil

@@ -1,7 +1,5 @@
 """The rules about what one node reports. Any INFO field may be missing, as on a Sentinel or a Redis server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from .kinds import Finding, Kind

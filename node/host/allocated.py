@@ -7,8 +7,6 @@ Without that allocator, each measurement reads the statistics of malloc and pyma
 PYTHONMALLOC), private resident memory is used instead, which does not shrink when data is deleted.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -3,8 +3,6 @@
 They are refreshed before each request. The Unix time stands still during a command, a transaction or a script.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The test and all of its nodes map one small file. A change therefore reaches eve
 that is frozen or cut off, and a node that starts later has it before it loads any data.
 """
 
-from __future__ import annotations
-
 import mmap
 from pathlib import Path
 from typing import NamedTuple, Self

@@ -1,7 +1,5 @@
 """Atomic and durable file writes."""
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import os

@@ -7,8 +7,6 @@ counted in INFO.
 An exception that may have left the cluster state or the journal inconsistent stops the node instead, with `panic`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys
@@ -48,7 +46,7 @@ def open_record() -> int:
     """Return the descriptor of the file that RECORD_VARIABLE names, or -1. A forked child must keep it open."""
     try:
         return os.open(os.environ[RECORD_VARIABLE], os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return -1
 
 

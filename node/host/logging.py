@@ -5,8 +5,6 @@ Anything that may contain keys, values, client names or user names is passed thr
 every message, so no client can forge a line or send control codes to a terminal.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Process and host memory as reported by the operating system, and related startup checks."""
 
-from __future__ import annotations
-
 import functools
 import logging
 

@@ -5,8 +5,6 @@ else. The simulation can therefore run many unchanged nodes in one process. Look
 `HOST.read(fd, size)`: a name that was bound on import would stay with the real machine.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import fcntl
 import gc
@@ -104,7 +102,7 @@ class Host:
     rename = staticmethod(os.replace)
     unlink = staticmethod(os.unlink)
     mkdir = staticmethod(os.mkdir)
-    rmtree = staticmethod(shutil.rmtree)
+    rmtree: Callable[..., None] = staticmethod(shutil.rmtree)
     glob = staticmethod(glob.glob)
     flock = staticmethod(fcntl.flock)
     lockf = staticmethod(fcntl.lockf)
@@ -126,7 +124,7 @@ class Host:
         """Return whether anything has this name. Raise OSError if that is unknown."""
         try:
             self.stat(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         return True
 

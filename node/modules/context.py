@@ -1,10 +1,8 @@
 """The `Context` through which a module's command reaches the node and the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from ..execution.client import CLIENT_ASKING, CLIENT_READONLY, CLIENT_SCRIPT, CLIENT_TRACKING, CLIENT_TRUSTED, Client
 from ..execution.command import CHECK_DENYOOM, Command
@@ -22,9 +20,6 @@ from .values import Key, Value, check_is_running
 if TYPE_CHECKING:
     from .shard_functions import ShardFunction
 
-A = TypeVar("A")
-R = TypeVar("R")
-V = TypeVar("V", bound=Value)
 
 Argument = bytes | bytearray | str | int | float | Key[Any]
 
@@ -132,7 +127,7 @@ class Context:
             self._services.users.log.add(self._caller, self._command, Reason.KEY, name, self.user)
             raise CommandError("No permissions to access a key", "NOPERM")
 
-    def read_linked(self, key: bytes, name: bytes, cls: type[V]) -> V | None:
+    def read_linked[V: Value](self, key: bytes, name: bytes, cls: type[V]) -> V | None:
         """Return the stored value of `name`, one of the `Value.linked_keys` of `key`. This checks no permissions.
 
         Returns:
@@ -175,7 +170,7 @@ class Context:
         """
         self._services.module_tasks.start(task, self._command.module)
 
-    async def fan_out(
+    async def fan_out[A, R](
         self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None, skips_unserved: bool = False
     ) -> list[R]:
         """Call a shard function on the primaries until each slot of the database is covered exactly once.

@@ -1,7 +1,5 @@
 """Command handlers that run a module's function, and keep replicas identical whatever it does."""
 
-from __future__ import annotations
-
 import errno
 
 from ..execution.client import Client

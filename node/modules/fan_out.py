@@ -7,12 +7,10 @@ coordinator's metadata. If a shard has another, the command starts again.
 A long read of local keys is a coroutine too, but can only pause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgpack
 from pyredis_cluster.gossip.model import slot_set
@@ -38,9 +36,6 @@ from .shard_functions import (
     Outcome,
     ShardFunction,
 )
-
-A = TypeVar("A")
-R = TypeVar("R")
 
 RETRY_DELAY_MAX_MS: Final = 64
 _LOST: Final = Answer(Outcome.RETRY, "A shard has not answered")
@@ -254,7 +249,7 @@ class Coordinator(Context):
         if self._may_restart and not self._is_validated:
             await self.fan_out(COMPARE_METADATA, None)
 
-    async def fan_out(
+    async def fan_out[A, R](
         self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None, skips_unserved: bool = False
     ) -> list[R]:
         if function.is_write and not self._command.is_write:
@@ -291,7 +286,7 @@ class Coordinator(Context):
                 return results
             await self._back_off()
 
-    async def _ask_owners(self, function: ShardFunction[A, Any], argument: A, slots: int) -> list[Answer]:
+    async def _ask_owners[A](self, function: ShardFunction[A, Any], argument: A, slots: int) -> list[Answer]:
         client, shards = self._caller, self._services.shards
         before = self._has_effects, self._may_restart
         self._has_effects |= function.is_write or not function.is_repeatable

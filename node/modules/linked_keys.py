@@ -1,7 +1,5 @@
 """Links between the values of a module. Two values of one type are linked while each names the other's key."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

@@ -4,8 +4,6 @@ A change is recorded while its command runs. The listeners are called when block
 the outermost transaction and never while writes are paused.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

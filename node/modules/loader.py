@@ -1,7 +1,5 @@
 """The modules that a node has loaded."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

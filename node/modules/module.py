@@ -1,12 +1,10 @@
 """`Module`, which collects a module's definitions. They have no effect until a node loads it."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ..config import kinds
 from ..execution.command import WRITING_KEY_FLAGS, Command
@@ -23,13 +21,6 @@ from .shard_functions import ShardFunction
 from .signature import Signature
 from .values import Value
 
-A = TypeVar("A")
-R = TypeVar("R")
-S = TypeVar("S", bound=Observer)
-F = TypeVar("F", bound=Callable[..., Any])
-V = TypeVar("V", bound=Value)
-T = TypeVar("T", bool, int, str)
-
 ListenerFunction = Callable[[Context, str, bytes], None]
 MetadataCheck = Callable[[bytes, Mapping[bytes, bytes]], None]
 
@@ -39,7 +30,7 @@ _DOTTED_NAME: Final = re.compile(rf"{_WORD}(\.[\w-]+)+", re.ASCII)
 _COMMAND_NAME: Final = re.compile(rf"{_WORD}(\.[\w-]+)*( {_WORD})?", re.ASCII)
 
 
-class Directive(Generic[T]):
+class Directive[T: (bool, int, str)]:
     """A module's configuration directive.
 
     Attributes:
@@ -99,7 +90,7 @@ class Module:
         for value_type in self._value_types:
             value_type.install()
 
-    def command(
+    def command[F: Callable[..., Any]](
         self,
         name: str,
         *,
@@ -184,7 +175,7 @@ class Module:
 
         return register
 
-    def value_type(
+    def value_type[V: Value](
         self, name: str, *, encoding: int = 0, foreign_encoding: int | None = None
     ) -> Callable[[type[V]], type[V]]:
         """Register the decorated `Value` subclass as a value type.
@@ -208,7 +199,9 @@ class Module:
 
         return register
 
-    def directive(self, name: str, default: T, *, minimum: int = 0, maximum: int = kinds.LONG_MAX) -> Directive[T]:
+    def directive[T: (bool, int, str)](
+        self, name: str, default: T, *, minimum: int = 0, maximum: int = kinds.LONG_MAX
+    ) -> Directive[T]:
         """Add a directive for redis.conf, the command line and CONFIG SET.
 
         Args:
@@ -261,7 +254,7 @@ class Module:
 
         return register
 
-    def observer(self, factory: Callable[[Database], S], *, uses_metadata: bool = True) -> ObserverType[S]:
+    def observer[S: Observer](self, factory: Callable[[Database], S], *, uses_metadata: bool = True) -> ObserverType[S]:
         """Register a factory of observers, and return the handle with which commands get them.
 
         A database has one while it has metadata of this module, or once a command has asked for it. When its keys are
@@ -273,7 +266,7 @@ class Module:
         self._observer_types.append(kind := ObserverType(self.name, factory, uses_metadata))
         return kind
 
-    def shard_function(
+    def shard_function[A, R](
         self, *, write: bool = False, repeatable: bool = True
     ) -> Callable[[Callable[[Context, A], R]], ShardFunction[A, R]]:
         """Register the decorated function for `Context.fan_out`.

@@ -3,12 +3,10 @@
 Derived state is never saved or replicated. Whenever it may be wrong, the observer is discarded and a new one starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..execution.blocking import Blocking
 from ..execution.pausing import PausePurpose
@@ -51,10 +49,6 @@ class Observer:
 
     def close(self) -> None:
         """Release resources. The observer gets no more calls, and its tasks have ended."""
-
-
-V = TypeVar("V", bound=Value)
-S = TypeVar("S", bound=Observer)
 
 
 class Database:
@@ -106,7 +100,7 @@ class Database:
         """Return a copy of a hash without its expired fields, or None if the key holds no hash."""
         return hashes.copy_fields(self._read(key), self.now_ms) or None
 
-    def read_value(self, key: bytes, cls: type[V]) -> V | None:
+    def read_value[V: Value](self, key: bytes, cls: type[V]) -> V | None:
         """Return the stored value, which must not be changed, or None if the key holds none of this type."""
         box = self._read(key)
         return box.value if type(box) is cls._type.box else None
@@ -130,7 +124,7 @@ class Database:
         return None if database.expires.count and database.is_expired(key) else database.get_raw(key)
 
 
-class ObserverType(NamedTuple, Generic[S]):
+class ObserverType[S: Observer](NamedTuple):
     """The result of `Module.observer`."""
 
     module: str
@@ -174,7 +168,7 @@ class Observers:
     def count_tasks(self) -> int:
         return sum(self._tasks.count((database, kind)) for database, kinds in self._open.items() for kind in kinds)
 
-    def get(self, database: stored.Database, kind: ObserverType[S]) -> S:
+    def get[S: Observer](self, database: stored.Database, kind: ObserverType[S]) -> S:
         if kind not in self._open[database]:
             owner = database, kind
             start_task = partial(self._tasks.start, owner=owner, on_failure=partial(self._close, *owner))

@@ -1,7 +1,5 @@
 """Conversion between RESP replies and the Python values that modules use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The parts of a node that a module reaches through its `Context`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -1,10 +1,8 @@
 """The shard's side of a cluster-wide command. `fan_out` has the coordinator's side."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from ..execution.client import Client
 from ..execution.command import Command
@@ -12,9 +10,6 @@ from ..execution.scope import served_slots
 from ..protocol.errors import TEMPORARY_CODES, CommandError
 from .context import Context
 from .services import Services
-
-A = TypeVar("A")
-R = TypeVar("R")
 
 RETRIED_CODES: Final = TEMPORARY_CODES | {"BUSY"}
 NOT_SERVED: Final = "A hash slot is not served, or is being migrated"
@@ -28,7 +23,7 @@ class UnfinishedError(NotReadyError):
     """A shard function has used up a time slice, and asks to be called again as soon as other clients have run."""
 
 
-class ShardFunction(NamedTuple, Generic[A, R]):
+class ShardFunction[A, R](NamedTuple):
     """The result of `Module.shard_function`."""
 
     name: str
@@ -91,7 +86,7 @@ def answer_rejection(error: CommandError) -> Answer:
     return Answer(Outcome.FAILED, (error.message, error.code))
 
 
-def call(
+def call[A](
     services: Services,
     client: Client,
     args: list[bytes],

@@ -1,7 +1,5 @@
 """Derive a command's arity, key positions, documentation and argument parser from a function's signature."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Sequence
@@ -19,7 +17,7 @@ from .context import Context
 from .services import Services
 from .values import InPlaceKey, InPlaceWritableKey, Key, Value, WritableKey
 
-T = TypeVar("T")
+T = TypeVar("T")  # A `type` statement would hide the `Annotated` in `Counted` from `get_origin`.
 
 _COUNTED: Final = "counted"
 Counted = Annotated[list[T], _COUNTED]

@@ -1,7 +1,5 @@
 """Find and import the Python code of a module."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import importlib.util

@@ -1,7 +1,5 @@
 """The background tasks of modules, which run between commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

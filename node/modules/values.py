@@ -1,10 +1,8 @@
 """Values of a module's own types, and the keys through which commands use them."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator
-from typing import ClassVar, Generic, Self, TypeVar
+from typing import ClassVar, Self
 
 from ..execution.client import Client
 from ..execution.dispatch.partial_writes import store_as_restored
@@ -64,10 +62,7 @@ class Value(ABC):
         raise NotImplementedError
 
 
-V = TypeVar("V", bound=Value)
-
-
-class Key(Generic[V]):
+class Key[V: Value]:
     """A key argument that the command reads. It is valid until the command returns.
 
     `Key[Counter]` holds a value of the module's type `Counter`. A bare `Key` may hold anything, and is for
@@ -105,7 +100,7 @@ class Key(Generic[V]):
         return value
 
 
-class WritableKey(Key[V]):
+class WritableKey[V: Value](Key[V]):
     """A key argument that the command may change. It makes the command a write."""
 
     __slots__ = ()
@@ -149,7 +144,7 @@ class WritableKey(Key[V]):
         replicate(self._client, [b"DEL", self.name])
 
 
-class InPlaceKey(Key[V]):
+class InPlaceKey[V: Value](Key[V]):
     """The `Key` of an in-place command."""
 
     __slots__ = ()
@@ -167,7 +162,7 @@ class InPlaceKey(Key[V]):
         return value
 
 
-class InPlaceWritableKey(InPlaceKey[V], WritableKey[V]):
+class InPlaceWritableKey[V: Value](InPlaceKey[V], WritableKey[V]):
     """The `WritableKey` of an in-place command, which is itself replicated in place of its changes."""
 
     __slots__ = ()

@@ -7,8 +7,6 @@ Both modes behave the same for clients, with four exceptions. Pure Python does n
 defragment, sends no heartbeat while a call holds the GIL, and its forked snapshot process copies most of the dataset.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import sysconfig
@@ -16,7 +14,7 @@ from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from ..version import VERSION
 from .sources import sources_digest
@@ -26,8 +24,6 @@ DISABLED_BY = "PYREDIS_NO_SPEEDUPS"
 
 _HERE = Path(__file__).parent
 _NODE_PACKAGE = __name__.removesuffix(".native.binding")
-
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 class BindError(ImportError):
@@ -70,7 +66,7 @@ originals: dict[tuple[type, str], Callable[..., Any]] = {}
 """The Python methods that `bind` has replaced, by class and method name."""
 
 
-def overridden_in_c(c_name: str) -> Callable[[_Function], _Function]:
+def overridden_in_c[Function: Callable[..., Any]](c_name: str) -> Callable[[Function], Function]:
     """Replace the decorated function or method with the C function `c_name`, if the extension is loaded.
 
     A function or class method is replaced immediately, and its Python body never runs. A method is replaced by `bind`.
@@ -79,13 +75,13 @@ def overridden_in_c(c_name: str) -> Callable[[_Function], _Function]:
     arguments by position.
     """
 
-    def decorate(function: _Function) -> _Function:
+    def decorate(function: Function) -> Function:
         if native is None:
             return function
         if "." in function.__qualname__ and not hasattr(native, c_name):
             _marked_methods[c_name] = function
             return function
-        replacement: _Function = getattr(native, c_name)
+        replacement: Function = getattr(native, c_name)
         return replacement
 
     return decorate

@@ -1,7 +1,5 @@
 """A digest of the C sources. The build runs this file on its own, so it imports only the standard library."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Read the expiry time and the user names from X.509 certificates."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime

@@ -4,20 +4,16 @@ Whatever counts toward a limit has an `Owner`. At the limit, the owner that has 
 newcomer is never turned away because of what others hold. The limits are small, and operations are linear in them.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager
-from typing import Generic, TypeVar
 
 import trio
 
 Owner = tuple[Hashable, ...]
 """Nested groups from the widest to the narrowest, such as a network and an address. Wider groups are compared first."""
 
-Item = TypeVar("Item", bound=Hashable)
 
 WAITING_MAX = 64
 WAIT_TIMEOUT_S = 20.0
@@ -37,7 +33,7 @@ def _groups(owner: Owner) -> list[Owner]:
     return [owner[:length] for length in range(len(owner) + 1)]
 
 
-class FairSet(Generic[Item]):
+class FairSet[Item: Hashable]:
     """A bounded set. `owners` has its items, oldest first."""
 
     def __init__(self, capacity: int) -> None:

@@ -4,8 +4,6 @@ A handshake costs as much as a hundred requests, so handshakes get a bounded sha
 socket becomes a client only when its handshake is complete.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable

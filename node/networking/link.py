@@ -1,7 +1,5 @@
 """Commands to another node, and their decoded replies."""
 
-from __future__ import annotations
-
 import math
 import re
 import weakref
@@ -177,7 +175,7 @@ class Link:
             replies += iter(self._decoder.gets, ...)
             self._undecoded_bytes = 0 if replies else self._undecoded_bytes + len(data)
             is_valid = self._undecoded_bytes <= self._reply_max_bytes
-        except (hiredis.ProtocolError, MemoryError, TypeError):  # A huge array, or an array as a map's key
+        except hiredis.ProtocolError, MemoryError, TypeError:  # A huge array, or an array as a map's key
             is_valid = False
         if self._is_logging_in and replies:
             self._is_logging_in = False

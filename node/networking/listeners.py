@@ -4,8 +4,6 @@ A listener that cannot accept, typically for lack of descriptors, is suspended u
 not keep the reactor busy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging
@@ -94,7 +92,7 @@ class _Listener(Handler):
         for _ in range(ACCEPTS_PER_EVENT_MAX):
             try:
                 sock, address = self.sock.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 self.suspend(str(error.strerror))

@@ -1,7 +1,5 @@
 """Work for peers that have not logged in, which must not delay the clients that have."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

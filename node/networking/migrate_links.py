@@ -3,8 +3,6 @@
 A link carries one exchange at a time, and is closed after any failure or after `LINK_IDLE_MAX_MS` without use.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from .link import Link

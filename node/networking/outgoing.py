@@ -4,8 +4,6 @@ Nothing here blocks except `wait_for`, not even name resolution. The send buffer
 the connection's loss exactly once, and of nothing after that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import errno
@@ -208,7 +206,7 @@ class Outgoing:
             return
         try:
             data = sock.recv(READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             self.disconnect(DisconnectReason.CLOSED, error.strerror or str(error))
@@ -257,7 +255,7 @@ class Outgoing:
         try:
             while out:
                 del out[: sock.send(out)]
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
         except OSError as error:
             # The peer's last data may still be unread. `on_readable` delivers it, and then finds the socket closed.

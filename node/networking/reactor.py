@@ -7,13 +7,11 @@ An exception from a handler is a bug, and ends only that handler. One from the c
 An exchange with another node is a Trio task from `start_task`. It runs like a handler from one `wait` to the next.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 import trio
 
@@ -22,7 +20,6 @@ from ..host.internal_errors import panic, report, run_logging_errors
 from ..host.system import HOST
 from ..native.binding import overridden_in_c
 
-T = TypeVar("T")
 Task = Callable[[], Awaitable[None]]
 
 _BARRIER_FAILURE = "after an internal error in the commit barrier, it is unknown which writes are durable"
@@ -231,7 +228,7 @@ class Reactor:
         if not self._poller.closed:  # Connections are closed at shutdown, after the last iteration.
             self._resume_queue.add(handler)
 
-    def batch(self, work: Callable[[], T]) -> T:
+    def batch[T](self, work: Callable[[], T]) -> T:
         """Call `work` from outside the reactor, and send the output that it produces afterwards."""
         self._working = True
         try:

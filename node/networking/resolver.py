@@ -1,7 +1,5 @@
 """Resolve hostnames without blocking the event loop."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

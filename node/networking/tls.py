@@ -4,8 +4,6 @@ Contexts are rebuilt when the configuration or one of its files changes. If that
 Existing connections are unaffected. A directive that Python's `ssl` module cannot honor is rejected by name.
 """
 
-from __future__ import annotations
-
 import glob
 import logging
 import ssl

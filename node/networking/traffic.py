@@ -1,7 +1,5 @@
 """Network traffic counters, and the size of a request on the wire."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
 

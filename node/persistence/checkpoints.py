@@ -1,7 +1,5 @@
 """Put the current data on disk on request, in the file that a restart would load."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 The parent reaps the child when the pipe closes, regardless of how the child died.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

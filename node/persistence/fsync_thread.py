@@ -3,8 +3,6 @@
 Jobs run one at a time, in order. They may use descriptors and bytes, but never server state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from queue import SimpleQueue
 

@@ -5,8 +5,6 @@ file records the AOF's ID and how far it had got, and an AOF's base records the 
 A file that cannot be read raises OSError, because a guess could choose the older one.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 import zlib

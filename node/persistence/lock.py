@@ -1,7 +1,5 @@
 """The lock that makes one process the only writer of a data file."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

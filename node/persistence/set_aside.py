@@ -4,8 +4,6 @@
 sync. Without a set-aside copy, an operator could never get B's writes back.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable, Iterable, Sequence

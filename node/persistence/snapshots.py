@@ -4,8 +4,6 @@ At most one child saves, rewrites the AOF or serves a full sync at a time. The R
 one. With stop-writes-on-bgsave-error and save points, writes are rejected from a failed BGSAVE until a save succeeds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

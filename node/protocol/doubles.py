@@ -5,8 +5,6 @@ digits differ from those of `repr` for about one double in a thousand. Both pars
 data too: scripts store it, digests hash it, and Redis saves some array elements as the double that prints as them.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from math import ceil, floor, frexp, isfinite, ldexp, log2, log10
 

@@ -1,7 +1,5 @@
 """Command errors. Each encodes its own error reply, with Redis's wording."""
 
-from __future__ import annotations
-
 TEMPORARY_CODES = frozenset({"MOVED", "ASK", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"})
 """Clients and gateways take these errors as proof that a command has not run, and send it again."""
 

@@ -5,8 +5,6 @@ header announces, so it gets only input whose headers have been checked. The res
 machine that applies all limits and reports all errors (Redis: processInlineBuffer and processMultibulkBuffer).
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

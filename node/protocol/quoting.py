@@ -3,8 +3,6 @@
 For any bytes, `split_args(quote(value)) == [value]`.
 """
 
-from __future__ import annotations
-
 import re
 
 from ..host.logging import escape

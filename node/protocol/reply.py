@@ -7,8 +7,6 @@ exceeds the client's limit (see `execution.output_limits`). Anything else that a
 entry or a notification, must therefore be encoded with `encode_message` or `Resp2.push`, which have no limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 from weakref import WeakSet

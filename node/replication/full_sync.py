@@ -3,8 +3,6 @@
 They all get the same bytes. The snapshot is read only while no replica is congested, which bounds the memory use.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -4,8 +4,6 @@ An ID names one history of writes. A promoted replica takes a new ID, and rememb
 the histories diverge, so that the other replicas can continue with a partial sync.
 """
 
-from __future__ import annotations
-
 from ..host.system import HOST
 
 ID_LENGTH = 40

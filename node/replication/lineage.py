@@ -4,8 +4,6 @@ Redis remembers one previous replication ID. After two restarts or failovers, th
 later data from an outdated replica, and neither can offsets. So a copy remembers more IDs, and why each one began.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Mapping

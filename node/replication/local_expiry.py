@@ -3,8 +3,6 @@
 The primary sends no DEL for them. All other keys wait for the primary's DEL.
 """
 
-from __future__ import annotations
-
 from ..storage.keyspace.expiry_rule import ExpiryPolicy
 from ..storage.keyspace.keyspace import Keyspace
 

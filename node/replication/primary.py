@@ -3,8 +3,6 @@
 The snapshot and stream that an `ONLINE` replica was sent are exactly this node's history up to its `next_offset`.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ A snapshot is loaded into separate databases, which replace the old ones only af
 Applying the stream advances the journal's offset by exactly the applied bytes.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The replica gets the stream in order and without gaps from the offset of its sna
 from `next_offset` on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import socket

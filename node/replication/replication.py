@@ -4,8 +4,6 @@ Both roles share one replication ID and one journal offset. A promotion starts a
 to the current offset.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

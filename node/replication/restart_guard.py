@@ -5,8 +5,6 @@ can take its place, the primary also stops serving, so that any Sentinel fails o
 so a replica of Redis does that itself. docs/guides/sentinel.md describes the rule.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from pathlib import PurePath
@@ -78,7 +76,7 @@ class Claim(NamedTuple):
         try:
             primary = read_lineage(info, Cause.FAILOVER if is_promoted else Cause.START)
             uptime_s = int(info["uptime_in_seconds"])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return None
         if info.get("role") != "master":
             return None

@@ -5,8 +5,6 @@ becomes a replica before the target becomes a primary. As in Redis, it takes its
 PSYNC or disconnects before replying.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 The served data does not change until the whole snapshot has been read and its checksum verified.
 """
 
-from __future__ import annotations
-
 import logging
 
 from ..config.config import Config

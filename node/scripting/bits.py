@@ -3,8 +3,6 @@
 Arguments are rounded to the nearest integer, ties to even, and taken modulo 2**32. Results are signed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import reduce
 from operator import and_, or_, xor

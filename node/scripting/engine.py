@@ -6,8 +6,6 @@ The engine reaches the server only through `Host`, and all strings are bytes. Tw
 - Python passes Lua only strings and numbers, and checks first that they fit: a failed allocation aborts the process.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import weakref
@@ -256,7 +254,7 @@ class Engine:
             self._require_memory(sum(map(len, keys_and_arguments)) + overhead_bytes)
             tables = map(self._lua.table_from, (keys_and_arguments[:keys], keys_and_arguments[keys:]))
             result = self._run(function[0], is_eval, resp, *tables)
-        except (LuaMemoryError, ScriptError):
+        except LuaMemoryError, ScriptError:
             return NO_MEMORY, False, b"", 0
         except LuaError as error:
             return b"ERR " + str(error).encode("latin-1", "replace"), False, b"", 0

@@ -1,7 +1,5 @@
 """Script flags, declared in a shebang (`#!lua flags=no-writes,allow-stale`) or when a function is registered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Flag, auto
 from functools import cached_property

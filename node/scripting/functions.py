@@ -10,8 +10,6 @@ A disabled library reserves no function names, so a client may reuse them. On a 
 later one therefore disables the earlier one. `Functions.libraries` and snapshots keep the libraries in that order.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections import deque
@@ -362,7 +360,7 @@ def parse_dump(payload: bytes) -> list[bytes]:
             raise CommandError("given type is not a function")
         try:
             code, position = rdb.read_string(body, position + 1)
-        except (RdbFormatError, rdb.NeedMoreData):
+        except RdbFormatError, rdb.NeedMoreData:
             raise CommandError("Failed loading library data") from None
         codes.append(bytes(code))
     return codes

@@ -4,8 +4,6 @@ These functions return errors as (None, message) instead of raising. The format 
 http://www.inf.puc-rio.br/~roberto/struct/.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
@@ -154,7 +152,7 @@ def _to_int(value: Value) -> int:
     """Convert a position or size to an int. Return -1, which callers reject, if it is not a finite number."""
     try:
         return int(_to_float(value))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return -1
 
 

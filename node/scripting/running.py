@@ -6,8 +6,6 @@ first write, only permissions and routing can reject later writes. All writes re
 After `busy-reply-threshold`, other clients are served again and get BUSY errors. The cluster bus keeps running.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -285,7 +283,7 @@ class ScriptRunner:
             raise _Rejected("Unknown Redis command called from script") from None
         try:
             self._check_admission(command, args)
-        except (_Rejected, CommandError):
+        except _Rejected, CommandError:
             command.rejected += 1
             raise
         if "noscript" not in command.flags:  # DEBUG can allow these for a while.

@@ -1,7 +1,5 @@
 """The scripting state of a node. Scripts and functions run in separate interpreters."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from ..execution.command import Command

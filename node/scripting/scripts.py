@@ -4,8 +4,6 @@ Scripts cached by EVAL are evicted in LRU order beyond EVAL_SCRIPTS_MAX. Scripts
 FLUSH (Redis 7.4: scriptsLRUAdd).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import OrderedDict
 from dataclasses import dataclass

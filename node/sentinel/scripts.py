@@ -1,7 +1,5 @@
 """The queue of notification and reconfiguration scripts, with Redis's limits and retries."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

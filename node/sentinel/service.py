@@ -1,7 +1,5 @@
 """Drive the Sentinel core: give it replies and time, save its state, and carry out its effects."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import deque

@@ -1,7 +1,5 @@
 """The fields of SENTINEL MASTER, REPLICAS and SENTINELS, in Redis's order."""
 
-from __future__ import annotations
-
 from .core.context import Context
 from .core.instances import DataServer, Instance, Peer
 from .core.monitor import Monitor

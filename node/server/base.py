@@ -1,7 +1,5 @@
 """What a data node, a Sentinel and a relay have in common: clients, commands and the event loop."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """What a node does after a test has moved its data clock."""
 
-from __future__ import annotations
-
 from ..execution.blocking import Blocking
 from ..execution.memory.reclaiming import Reclaimer
 from ..host.controlled_clock import ControlledClock

@@ -1,7 +1,5 @@
 """The composition of a node that holds data, standalone or in a cluster."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The servers that have no data: a Sentinel and a relay."""
 
-from __future__ import annotations
-
 import logging
 
 from ..cluster.gateway.relay import Relay

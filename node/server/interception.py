@@ -10,8 +10,6 @@ connection until the controller says what to do. Both directions of their link c
 When the link closes, all connections continue normally.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Any
 

@@ -3,8 +3,6 @@
 No write is acknowledged once a shutdown has begun, so the replicas and the final save miss none.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from collections.abc import Callable

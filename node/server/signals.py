@@ -3,8 +3,6 @@
 The shutdown runs in a Trio task. Only a SIGINT during a shutdown exits directly from the handler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -3,8 +3,6 @@
 Commands that need data are rejected until loading finishes. An unreadable file aborts startup.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 rehashes a large dict.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import islice

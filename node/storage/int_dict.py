@@ -4,17 +4,13 @@ Python hashes an integer without a secret, so a client can choose thousands that
 The hash of `bytes` has a secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, MutableMapping
-from typing import Any, Final, TypeVar
-
-V = TypeVar("V")
+from typing import Any, Final
 
 KEY_BYTES: Final = 16
 
 
-class IntDict(MutableMapping[int, V]):
+class IntDict[V](MutableMapping[int, V]):
     """A mapping with unsigned keys of up to 128 bits, in insertion order.
 
     Attributes:

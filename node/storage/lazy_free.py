@@ -3,8 +3,6 @@
 Objects are emptied destructively, so nothing else may refer to them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

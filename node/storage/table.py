@@ -12,14 +12,12 @@ part and the partition's depth in its low byte. If the partition is merged meanw
 A dict is scanned in the order of its keys' hashes. If it becomes a table meanwhile, the scan starts again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from random import Random
 from sys import hash_info, maxsize
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ..native.binding import native, overridden_in_c
 
@@ -62,8 +60,6 @@ _DICT_CURSOR_MARK = CURSOR_UNIT - 1
 """The low byte of a dict's cursor. In a table's cursor, it would mean a depth beyond `DEPTH_MAX`."""
 _REVERSED_BYTE = tuple(int(f"{byte:08b}"[::-1], 2) for byte in range(256))
 
-V = TypeVar("V")
-
 
 def _reverse(bits: int) -> int:
     table = _REVERSED_BYTE
@@ -73,7 +69,7 @@ def _reverse(bits: int) -> int:
 
 
 @overridden_in_c("distribute_entries")
-def _distribute(entries: Mapping[V], targets: list[CompactDict[bytes, V]], shift: int) -> None:
+def _distribute[V](entries: Mapping[V], targets: list[CompactDict[bytes, V]], shift: int) -> None:
     """Copy each entry to the one of 2**n targets that its hash selects, without the lowest `shift` bits.
 
     The C version also copies the expiry time and the LRU/LFU metadata that are stored in an entry.
@@ -84,7 +80,7 @@ def _distribute(entries: Mapping[V], targets: list[CompactDict[bytes, V]], shift
 
 
 @overridden_in_c("collect_entries")
-def _collect(entries: CompactDict[bytes, V], part: int, wanted: int, width: int, found: list[Any]) -> int:
+def _collect[V](entries: CompactDict[bytes, V], part: int, wanted: int, width: int, found: list[Any]) -> int:
     """Append the entries of whole parts to `found` until it has `wanted` items. Return the next part, or `_PARTS`."""
     parts: list[list[Any]] = [[] for _ in range(_PARTS)]
     for entry in entries.items():
@@ -95,7 +91,7 @@ def _collect(entries: CompactDict[bytes, V], part: int, wanted: int, width: int,
     return part
 
 
-class Table(Generic[V]):
+class Table[V]:
     """A dict-like mapping with bytes keys. It must not be modified during iteration, except between `scan` calls.
 
     Lookup, insertion and removal are O(1), `scan` is O(count), and `random_key` is O(1) on average.
@@ -269,17 +265,17 @@ class Table(Generic[V]):
         assert total == self._size
 
 
-Mapping = CompactDict[bytes, V] | Table[V]
+type Mapping[V] = CompactDict[bytes, V] | Table[V]
 
 
-def table_if_large(mapping: Mapping[V]) -> Mapping[V]:
+def table_if_large[V](mapping: Mapping[V]) -> Mapping[V]:
     """Return `mapping`, or a `Table` to use in its place if it is a dict with more than `DICT_MAX_ENTRIES`."""
     if isinstance(mapping, Table) or len(mapping) <= DICT_MAX_ENTRIES:
         return mapping
     return Table(mapping)
 
 
-def fit_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
+def fit_mapping[V](mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
     """Like `table_if_large`, but replace a small dict with a `CompactDict` unless it must keep its insertion order."""
     mapping = table_if_large(mapping)
     if keeps_order or isinstance(mapping, Table) or type(mapping) is CompactDict:
@@ -289,17 +285,17 @@ def fit_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
     return compact
 
 
-def copy_mapping(mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
+def copy_mapping[V](mapping: Mapping[V], keeps_order: bool) -> Mapping[V]:
     """Like `fit_mapping`, but always return a new mapping."""
     return Table(mapping) if len(mapping) > DICT_MAX_ENTRIES else fit_mapping(dict(mapping.items()), keeps_order)
 
 
-def scan_keys(mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes]]:
+def scan_keys[V](mapping: Mapping[V], cursor: int, count: int) -> tuple[int, list[bytes]]:
     """Like `scan_entries`, for the keys of a whole dict or whole partitions. Cursors are multiples of `CURSOR_UNIT`."""
     return mapping.scan(cursor, count, 1, True) if isinstance(mapping, Table) else (0, [*mapping])
 
 
-def scan_entries(mapping: Mapping[V], cursor: int, count: int, width: int) -> tuple[int, list[Any]]:
+def scan_entries[V](mapping: Mapping[V], cursor: int, count: int, width: int) -> tuple[int, list[Any]]:
     """Like `Table.scan`, also for a dict."""
     is_dict_cursor = cursor % CURSOR_UNIT == _DICT_CURSOR_MARK
     if isinstance(mapping, Table):
@@ -321,7 +317,7 @@ def _dict_cursor_of(key: bytes) -> int:
     return (hash(key) + maxsize + 1) >> (hash_info.width - _HASH_BITS) | _DICT_CURSOR_MARK
 
 
-def flatten(mapping: Mapping[V]) -> list[Any]:
+def flatten[V](mapping: Mapping[V]) -> list[Any]:
     """Return alternating keys and values."""
     found: list[Any] = []
     if native is not None and type(mapping) is CompactDict:
@@ -333,12 +329,12 @@ def flatten(mapping: Mapping[V]) -> list[Any]:
 
 
 @overridden_in_c("keys_at")
-def _keys_at(mapping: Mapping[V], positions: Sequence[int]) -> list[bytes]:
+def _keys_at[V](mapping: Mapping[V], positions: Sequence[int]) -> list[bytes]:
     """Return the keys at some positions in iteration order. The C version reads only those of a `CompactDict`."""
     return [*map([*mapping].__getitem__, positions)]
 
 
-def random_key(mapping: Mapping[V], rng: Random) -> bytes:
+def random_key[V](mapping: Mapping[V], rng: Random) -> bytes:
     """Return a uniformly random key. Raise `KeyError` if the mapping is empty."""
     if isinstance(mapping, Table):
         return mapping.random_key(rng)
@@ -356,7 +352,7 @@ def random_positions(size: int, count: int, rng: Random) -> Sequence[int]:
     return rng.sample(range(size), count) if count >= 0 else rng.choices(range(size), k=-count)
 
 
-def random_keys(mapping: Mapping[V], count: int, rng: Random) -> list[bytes]:
+def random_keys[V](mapping: Mapping[V], count: int, rng: Random) -> list[bytes]:
     """Pick keys as `random_positions` picks numbers. O(count)."""
     if not isinstance(mapping, Table) or abs(count) * SAMPLE_ALL_FACTOR > len(mapping):
         return _keys_at(mapping, random_positions(len(mapping), count, rng))
@@ -368,7 +364,7 @@ def random_keys(mapping: Mapping[V], count: int, rng: Random) -> list[bytes]:
     return [*chosen]
 
 
-def sample_keys(keys: Mapping[V], count: int, rng: Random) -> list[bytes]:
+def sample_keys[V](keys: Mapping[V], count: int, rng: Random) -> list[bytes]:
     """Return up to `count` keys from all over the mapping."""
     if isinstance(keys, Table):
         return [keys.random_key(rng) for _ in range(count)]

@@ -1,7 +1,5 @@
 """The entry point of `make bench`."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess
@@ -9,7 +7,6 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import TypeVar
 
 import click
 from pyredis_cluster.errors import OperatorError
@@ -43,8 +40,6 @@ from .sizes import measure_sizes
 from .sweep import CALLS, SIZES
 from .timeseries import measure_time_series
 from .workloads import DATA_SETS, MODULE_WORKLOADS, PATTERNS, PRODUCTION_WORKLOADS, WORKLOADS
-
-T = TypeVar("T")
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
@@ -126,7 +121,7 @@ def _select(names: Iterable[str], only: str) -> list[str]:
     return [name for name in names if re.search(only, name, re.IGNORECASE)]
 
 
-def _read_each(programs: Programs, read: Callable[[Server], T]) -> dict[str, T]:
+def _read_each[T](programs: Programs, read: Callable[[Server], T]) -> dict[str, T]:
     """Start each server, and return what `read` finds there."""
     found = {}
     for name, program in programs.items():

@@ -1,7 +1,5 @@
 """Time the operations that move a whole data set: restarts, full syncs, slot migration and imports."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Measure what a large catalog costs: the idle bus traffic, and the time until every node has a change."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from statistics import median

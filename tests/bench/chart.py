@@ -1,7 +1,5 @@
 """Draw measurements as SVG charts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 from math import ceil, floor, log10

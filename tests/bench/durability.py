@@ -1,7 +1,5 @@
 """Compare synchronous replication with asynchronous replication, and with Redis's WAIT."""
 
-from __future__ import annotations
-
 import select
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Measure how long a shard rejects writes after its primary fails."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """Measure how long the fault sweep takes for a test of five commands."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from functools import partial

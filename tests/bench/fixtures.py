@@ -1,7 +1,5 @@
 """Measure what the `redis_cluster` fixture costs once its nodes are running."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

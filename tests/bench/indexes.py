@@ -1,7 +1,5 @@
 """Measure search indexes and vector sets. Our build of Redis has no FT.SEARCH, so its VSIM is the baseline of both."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ A request takes the real path (socket, poller, parser, dispatcher, command, repl
 thread. Trio and the timers do not run.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import tempfile

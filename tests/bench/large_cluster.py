@@ -1,7 +1,5 @@
 """Measure a cluster that has many more nodes than the machine has cores."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -4,8 +4,6 @@ The load is open: each command is due at a fixed time, whether or not earlier on
 counts from that time. A stall is therefore charged to every command that it delays (no "coordinated omission").
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from collections import deque

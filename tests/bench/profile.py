@@ -4,8 +4,6 @@ Each stage runs the node's own code in isolation on the same input. The rest of 
 attributed to the connection and the reactor. Results are medians, in microseconds per operation.
 """
 
-from __future__ import annotations
-
 import cProfile
 import io
 import pstats

@@ -1,7 +1,5 @@
 """Render measurements as the sections of docs/reference/benchmarks.md."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -3,8 +3,6 @@
 For CPU time the servers take turns in short rounds, so that other load on the machine affects them all alike.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

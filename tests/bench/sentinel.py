@@ -1,7 +1,5 @@
 """Measure Sentinels: how long a failover takes, and how much CPU they use while nothing happens."""
 
-from __future__ import annotations
-
 import random
 import tempfile
 import time

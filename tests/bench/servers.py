@@ -1,7 +1,5 @@
 """Start and stop the servers under test, and read their CPU and memory use."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager

@@ -1,7 +1,5 @@
 """Measure the CPU time, memory and pauses of the calls in `sweep` at each size."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -12,8 +12,6 @@ A key ends with a colon, and its letter names its entry in `FIXTURES`. `t2:` sha
 | `$dump` | The key's DUMP payload |
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Every row of the benchmark's tables runs, the report is right, and no server is left behind."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

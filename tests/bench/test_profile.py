@@ -1,7 +1,5 @@
 """`make profile` times every stage and lists functions."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

@@ -1,7 +1,5 @@
 """Measure time series. Our build of Redis has none, so the baselines are our own XADD and the decoder."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Sequence

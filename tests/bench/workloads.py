@@ -12,8 +12,6 @@ Commands are templates, separated by semicolons and split at spaces. Within one 
 | `$sha` | The SHA-1 of the workload's script |
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

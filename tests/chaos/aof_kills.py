@@ -3,8 +3,6 @@
 python -m tests.chaos.aof_kills --rounds 1000 [--power-cut] [--appendfsync no]
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

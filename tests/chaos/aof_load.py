@@ -4,8 +4,6 @@ After a crash, a writer's data must equal the result of its first N steps, with 
 at least the number of acknowledged steps.
 """
 
-from __future__ import annotations
-
 import time
 from random import Random
 from threading import Thread

@@ -3,8 +3,6 @@
 python -m tests.chaos.cluster_kills --rounds 100 [--appendfsync everysec]
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

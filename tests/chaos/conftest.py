@@ -1,7 +1,5 @@
 """A six-node cluster with default settings for the chaos tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ Arguments are generated from each command's syntax line, and drawn from small po
 batch in ten is corrupted, after which the node must still answer. The same seed sends the same bytes.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

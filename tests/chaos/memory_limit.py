@@ -3,8 +3,6 @@
 It prints the peak RSS and the worst PING latency. Time spent waiting for a CPU is reported separately.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import random

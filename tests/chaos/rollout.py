@@ -3,8 +3,6 @@
 python -m tests.chaos.rollout --keys 2000000 --rollouts 5
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """The jobs that the workers of task_queues.py run. QUEUE_URL is the broker, and QUEUE_DONE lists finished jobs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar

@@ -5,8 +5,6 @@ and restarted every 20 s, and slots migrate, including those of the databases. E
 end, unless it was in flight when its node was killed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

@@ -1,7 +1,5 @@
 """With `appendfsync always`, a kill or power cut loses no acknowledged write."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 

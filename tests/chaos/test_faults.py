@@ -3,8 +3,6 @@
 A killed primary may lose writes that it had not replicated yet. These are counted but allowed.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

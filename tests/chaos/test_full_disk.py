@@ -1,7 +1,5 @@
 """While the disk is full, writes are rejected, reads work, and no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Upgrades: a rolling restart under load, to the next release and back, and a start from the files of version 0.3.0."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys
@@ -62,7 +60,6 @@ def earlier_build(tmp_path_factory: pytest.TempPathFactory) -> NodeCommand:
     sources = subprocess.check_output(["git", "archive", require("earlier-build"), "cluster", *PARTS], cwd=ROOT)
     home = tmp_path_factory.mktemp("earlier_build")
     with tarfile.open(fileobj=BytesIO(sources)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # added in Python 3.11.4
         archive.extractall(home)
     (home / "cluster").rename(home / "pyredis_cluster")
     for part in PARTS:

@@ -1,7 +1,5 @@
 """A rolling restart that waits for the readiness probe."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`scale` under the workloads and checks of `verify`, while nodes and the command itself are killed."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`verify` on real processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A test that uses `cluster` or `own_cluster` runs on our nodes, and again on Redis in `make test-interop`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import threading

@@ -41,7 +41,7 @@ if sys.platform != "win32":
     for name in [name for name in sys.modules if name.partition(".")[0] in ("selectors", "asyncio")]:
         del sys.modules[name]
     import_module("asyncio")
-    del os.sysconf, os.sysconf_names  # Since Python 3.12, asyncio needs them on import.
+    del os.sysconf, os.sysconf_names  # asyncio needs them on import.
 
 import asyncio  # noqa: E402
 

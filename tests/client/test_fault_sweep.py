@@ -1,7 +1,5 @@
 """The bundled clients and the recipes keep their promises under each fault at each command."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

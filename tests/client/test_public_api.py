@@ -1,7 +1,5 @@
 """The package's exports and what importing it loads."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """Sample application code that `make check` type-checks with mypy."""
 
-from __future__ import annotations
-
 from typing import Any, assert_type
 
 from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClient, UnansweredError

@@ -1,7 +1,5 @@
 """Modules in the command line, the fixtures, the clients, backups and imports."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Callable, Iterator

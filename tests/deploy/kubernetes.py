@@ -1,7 +1,5 @@
 """A real Kubernetes control plane on loopback, and a stand-in for the scheduler and the kubelets."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

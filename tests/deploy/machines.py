@@ -1,7 +1,5 @@
 """Machines on a private network, each with its own IP address, /etc and /opt. They need no privileges."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The chart, under the real Helm, API server and controllers."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import subprocess

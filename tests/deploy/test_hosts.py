@@ -1,7 +1,5 @@
 """The commands of the Compose file and of the systemd units, on machines of their own."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """The probes neither restart a working node, nor let a rollout continue too early."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A node never mixes two releases."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

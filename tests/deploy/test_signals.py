@@ -1,7 +1,5 @@
 """The programs stop on SIGTERM as the first process of a container."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from importlib.metadata import distribution

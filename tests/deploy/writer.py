@@ -3,8 +3,6 @@
 The acknowledged keys are listed in the file `acknowledged`.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

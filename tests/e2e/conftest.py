@@ -1,7 +1,5 @@
 """Six-node clusters of real processes for testing Redis Cluster clients and tools."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 import pytest

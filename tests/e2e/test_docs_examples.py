@@ -3,8 +3,6 @@
 The commands run in the order of their page, because some depend on the ones before.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

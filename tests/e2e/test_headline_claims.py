@@ -1,7 +1,5 @@
 """The README's main claims, through the installed program. `pytest -m headline` adds the others."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Pub/sub in a six-node cluster: subscribers receive each message once and in order, from any node."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

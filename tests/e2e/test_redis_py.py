@@ -1,7 +1,5 @@
 """redis-py's sync and asyncio RedisCluster: commands, pipelines, redirects, slot migration and failover."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """No request fails and no write is lost when slots move under load from our client and redis-py."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading

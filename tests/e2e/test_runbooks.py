@@ -3,8 +3,6 @@
 A block shows only some lines of each command's output, and `...` stands for any text.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

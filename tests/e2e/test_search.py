@@ -1,7 +1,5 @@
 """Search in a cluster, compared with a scan of the documents and with a single node."""
 
-from __future__ import annotations
-
 import random
 import struct
 import subprocess
@@ -62,9 +60,9 @@ class Workload:
             nonlocal may_have_run
             try:
                 return [call(self.rng.choice(urls), *args)]
-            except (redis.ConnectionError, redis.TimeoutError):
+            except redis.ConnectionError, redis.TimeoutError:
                 may_have_run = True
-            except (redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError):
+            except redis.exceptions.TryAgainError, redis.exceptions.ClusterDownError:
                 pass
             except redis.ResponseError as error:
                 if not (may_have_run and "Index already exists" in str(error)):

@@ -1,7 +1,5 @@
 """Servers under Sentinel, with the bundled clients, the fixture and the command line."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import closing

@@ -3,8 +3,6 @@
 `make fuzz` runs each target under the sanitizers. The corpus and any failing input are kept in build/fuzz/TARGET.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

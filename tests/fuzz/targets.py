@@ -4,8 +4,6 @@ Invalid input must be rejected with the documented error. Whatever a node accept
 save and load again. No input may cause an internal error.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The fuzzers' seeds pass their checks, and so does each input with which a fuzzer has found a bug."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

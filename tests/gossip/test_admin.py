@@ -1,7 +1,5 @@
 """The CLUSTER admin commands follow Redis's rules and error messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """No message can make a core raise an exception, spin, save a file that it cannot load, or send an invalid datagram."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from random import Random

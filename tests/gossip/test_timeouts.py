@@ -1,7 +1,5 @@
 """Timeouts follow the delays that a node has seen."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip.model.config import ClusterConfig
 from pyredis_cluster.gossip.state.clock import Clock

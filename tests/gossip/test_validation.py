@@ -1,7 +1,5 @@
 """Each check of a received datagram drops an input that is valid in every other respect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 

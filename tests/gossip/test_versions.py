@@ -1,7 +1,5 @@
 """A node works with the next protocol version, and refuses all others."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The Celery application whose worker test_message_packages.py starts."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery

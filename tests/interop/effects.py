@@ -3,8 +3,6 @@
 Each command runs against the same small data set. The replication stream is read with PSYNC, as a replica reads it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """Differential tests of arrays: generated commands, patterns and numbers, and the RDB encoding, against Redis 8.8."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Differential tests: random string, hash, key and expiry commands get the same replies from redis-server."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The dashboard in headless Chromium. Any script error, policy violation or alert fails a test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Compare the effects of every write command with redis-server, including no-ops, missing keys and wrong types."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

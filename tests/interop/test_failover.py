@@ -1,7 +1,5 @@
 """FAILOVER under write load, with nodes and redis-server each as the old and the new primary."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Function libraries transfer between nodes and redis-server through RDB files, replication and FUNCTION DUMP."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

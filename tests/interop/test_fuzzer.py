@@ -1,7 +1,5 @@
 """Valkey's fuzzer generates valid and malformed commands from COMMAND DOCS. None may cause an internal error."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The workers of gunicorn share one `EmbeddedServer`."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import subprocess

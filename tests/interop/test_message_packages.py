@@ -1,7 +1,5 @@
 """Celery, RQ, BullMQ, channels-redis, python-socketio and redis-py's client-side cache work unchanged."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import operator

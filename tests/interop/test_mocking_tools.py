@@ -1,7 +1,5 @@
 """The fixtures beside pyfakefs, freezegun, time-machine and mocks, each in a new process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

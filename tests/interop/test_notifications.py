@@ -1,7 +1,5 @@
 """Compare the notifications of random commands with those of Redis, on a primary and on its replica."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

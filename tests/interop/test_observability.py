@@ -1,7 +1,5 @@
 """MONITOR and SLOWLOG show the same output as redis-server for the same commands."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

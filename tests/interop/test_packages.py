@@ -1,7 +1,5 @@
 """Packages that use Lua scripts work unchanged: redis-py's locks and scripts, limits and Huey."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 

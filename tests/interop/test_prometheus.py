@@ -1,7 +1,5 @@
 """The alert rules, under promtool and in a real Prometheus."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The fault sweep finds reported bugs of other projects, without being told where, and passes where they are fixed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

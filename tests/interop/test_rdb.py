@@ -1,7 +1,5 @@
 """Exchange RDB files and DUMP payloads with redis-server in both directions."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from pathlib import Path

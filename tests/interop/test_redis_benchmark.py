@@ -1,7 +1,5 @@
 """redis-benchmark --cluster runs all of its tests against our nodes without an error."""
 
-from __future__ import annotations
-
 import csv
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every `redis-cli --cluster` subcommand works against our nodes."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

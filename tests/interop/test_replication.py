@@ -1,7 +1,5 @@
 """Replication to and from redis-server under a mixed write load."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Each line of scripts/*.lua is a script that must get the same reply from a node and Redis 8, in RESP2 and RESP3."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing

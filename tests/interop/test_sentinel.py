@@ -1,7 +1,5 @@
 """Sentinel with Redis's and Valkey's servers and Sentinels, and with third-party clients."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Task queues work unchanged: Taskiq and Docket on a cluster, arq and Dramatiq on a single node."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Iterator

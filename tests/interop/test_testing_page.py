@@ -1,7 +1,5 @@
 """The example tests in README.md and the testing guides pass, or fail as they say, in an otherwise empty project."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """TLS interoperability with Redis: replication in both directions, MIGRATE, redis-cli and redis-py."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from datetime import timedelta

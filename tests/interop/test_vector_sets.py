@@ -1,7 +1,5 @@
 """Differential tests of vector sets against Redis 8.8: generated commands and filters, and Redis's payloads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from random import Random

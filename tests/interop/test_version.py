@@ -1,7 +1,5 @@
 """A node describes itself, and rejects invalid calls, as the Redis version that it reports."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Fixtures for tests of an in-process node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A step of the wall clock neither fires nor postpones a timeout, but does move TTLs and dates."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

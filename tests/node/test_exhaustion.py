@@ -1,7 +1,5 @@
 """A node recovers once descriptors and threads are available again."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from random import Random

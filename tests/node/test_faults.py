@@ -1,7 +1,5 @@
 """Process and host faults: badly timed signals, a full disk, corrupt files and garbage on the cluster bus."""
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

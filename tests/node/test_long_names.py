@@ -1,7 +1,5 @@
 """A long name that is stored once is not copied for each element of a value, and replays give the same data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

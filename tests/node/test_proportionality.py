@@ -4,15 +4,12 @@ Each command in the table gets the calls of `tests.support.extreme_calls`. If a 
 calls is valid, add the names of its arguments or a sample there.
 """
 
-from __future__ import annotations
-
 import re
 import tracemalloc
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from importlib import import_module
 from time import thread_time
-from typing import TypeVar
 from unittest.mock import patch
 
 import pytest
@@ -30,8 +27,6 @@ from pyredis_cluster.node.storage.types.rewrite import rewrite_key
 from tests.support import extreme_calls
 from tests.support.extreme_calls import ELEMENTS, KEY, LONG_BYTES, REPEATS, Call
 from tests.support.node import Node
-
-T = TypeVar("T")
 
 pytestmark = pytest.mark.exhaustive
 
@@ -61,7 +56,7 @@ NEEDS_STATE = re.compile(
 LIMIT_ERROR = re.compile(rb"-(OOM|ERR the reply would be larger)")
 
 
-def measure(run: Callable[[], T]) -> tuple[T, int, float]:
+def measure[T](run: Callable[[], T]) -> tuple[T, int, float]:
     """Return the result, the peak memory and the CPU time."""
     tracemalloc.start()
     try:

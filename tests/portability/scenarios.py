@@ -1,7 +1,5 @@
 """What must work on the portable backend. On macOS, run this file with pytest. On Linux, test_without_linux.py does."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

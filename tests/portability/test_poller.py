@@ -1,7 +1,5 @@
 """What the reactor needs from a poller, on this system's backend and on the portable one."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections import Counter

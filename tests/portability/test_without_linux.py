@@ -1,7 +1,5 @@
 """Run scenarios.py on Linux, with the Linux-only APIs removed from every process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

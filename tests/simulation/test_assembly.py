@@ -1,7 +1,5 @@
 """An assembled cluster behaves like one that was formed with MEET."""
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.position import INTACT
 

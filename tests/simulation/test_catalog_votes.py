@@ -1,7 +1,5 @@
 """Histories in which a majority could forget a change of the catalog, and changes on slow machines."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial

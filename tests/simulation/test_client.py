@@ -1,7 +1,5 @@
 """The bundled client, while whole nodes migrate slots, fail over and restart."""
 
-from __future__ import annotations
-
 import signal
 from itertools import islice
 from random import Random

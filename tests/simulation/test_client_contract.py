@@ -1,7 +1,5 @@
 """The blocking, asyncio and Trio clients keep the promises of their guide."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import cycle
 from typing import Any, NamedTuple

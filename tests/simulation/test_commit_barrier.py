@@ -1,7 +1,5 @@
 """Output that bypasses the commit barrier must not let later replies through."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT

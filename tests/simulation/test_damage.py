@@ -1,7 +1,5 @@
 """A damaged, empty or duplicated disk never costs the good copy. Random seeds add every kind of damage."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import deepcopy
 from itertools import count

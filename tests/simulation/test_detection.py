@@ -1,7 +1,5 @@
 """The accuracy, speed and cost of failure detection in simulated clusters."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulator.cluster import Simulation

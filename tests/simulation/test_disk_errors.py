@@ -1,7 +1,5 @@
 """A node's files stay right whichever disk operation fails. Random seeds meet these cases only now and then."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Elections in simulated clusters: concurrent, after restarts, and in very small clusters."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Steps that each fit, but not together. A node's memory grows with its keys here, and later with its indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

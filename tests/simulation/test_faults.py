@@ -1,7 +1,5 @@
 """Fault injection, fault schedules and the reporting of failed runs."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """One history for each entry of tests/simulator/nodes/known_faults.py. A test that passes has to lose its mark."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 

@@ -1,7 +1,5 @@
 """Neither removing a replica nor deleting a running node's files costs the last copy of a write."""
 
-from __future__ import annotations
-
 import signal
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """A node that leaves its shard gives up its copy only if another node has its writes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The oracle's check of a copy that a full sync replaces."""
 
-from __future__ import annotations
-
 from tests.simulator.nodes.truth.disks import is_copy_lost
 from tests.simulator.nodes.truth.history import ROOT, Version
 

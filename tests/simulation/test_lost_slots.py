@@ -1,7 +1,5 @@
 """A primary sets the keys of a slot aside before it deletes them, unless it has handed them off."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

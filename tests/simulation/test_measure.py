@@ -1,7 +1,5 @@
 """The measurement command, and the consistency of its output in docs/."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from xml.etree import ElementTree

@@ -1,7 +1,5 @@
 """The random mutants of whole nodes are repeatable, and an edit reaches any kind of function."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import subprocess

@@ -3,8 +3,6 @@
 Each mutation has a *drive*: a short run that exposes it. The unmodified core passes the same runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Histories at the edge of what the documentation allows. The oracle must put each one on the correct side."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Large clusters converge when their nodes share too little CPU, and still detect failures."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip.detection.detector import Detector
 from pyredis_cluster.gossip.state.clock import Clock

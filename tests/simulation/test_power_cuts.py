@@ -1,7 +1,5 @@
 """What the simulated disk keeps in a power cut, which decides what the seeds can find."""
 
-from __future__ import annotations
-
 from random import Random
 
 from tests.simulator.nodes.machine.disk import Directory, File

@@ -1,7 +1,5 @@
 """The simulator's random numbers are reproducible, uniform and in range."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 

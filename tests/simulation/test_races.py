@@ -1,7 +1,5 @@
 """Orders of events that random seeds have found. A seed changes its meaning with the code, so each is a script."""
 
-from __future__ import annotations
-
 import signal
 from random import Random
 

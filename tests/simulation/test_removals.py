@@ -1,7 +1,5 @@
 """A removal reaches every member, and lasts until the node is invited again."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

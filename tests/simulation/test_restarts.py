@@ -1,7 +1,5 @@
 """What a node makes of its files when they were written at an awkward moment, or do not belong together."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Each runs on whole nodes: once as they are, and once without each of its rules, when the oracle must find a violation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from contextlib import closing, nullcontext, suppress

@@ -3,8 +3,6 @@
 If a protocol change alters the output, review the difference and then run the REWRITE command.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Replay a failure with `python -m tests.simulator --seed N --nodes ... --trace`.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

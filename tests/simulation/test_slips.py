@@ -1,7 +1,5 @@
 """One slip by an operator costs no cluster. tests/cluster/apply has the slips with `apply`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Every operation of a cluster finishes when each fsync and each round trip is slow."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The swarm's templates cover the command table, and have effects. `test_whole_nodes` checks what seeds reach."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Whole nodes pass fixed seeds, a seed can be replayed, and random seeds find deliberate bugs."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

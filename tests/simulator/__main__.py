@@ -3,8 +3,6 @@
 A successful run prints a summary. A failed one prints the command that replays it and a minimal set of faults.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import time

@@ -3,8 +3,6 @@
 Joining n nodes one by one sends O(n^2) records. Here all cores share the same record objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

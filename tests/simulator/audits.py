@@ -4,8 +4,6 @@ The checks count delivered votes and sent failure reports themselves, so a core 
 FAILOVER TAKEOVER is exempt, because it needs no votes.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from pyredis_cluster.gossip.model.member import ClusterNode

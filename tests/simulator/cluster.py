@@ -4,8 +4,6 @@ Faults are injected on a schedule drawn from the seed, and invariants are assert
 Then all faults stop, and the cluster must recover within a bound. The same seed always gives the same trace.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

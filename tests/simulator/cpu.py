@@ -3,8 +3,6 @@
 The costs are rounded from a profile of 100 nodes on two cores, where each process wakes up with cold caches.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final

@@ -1,7 +1,5 @@
 """A simulated host's nodes.conf and data files, which faults damage independently."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

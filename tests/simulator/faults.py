@@ -3,8 +3,6 @@
 Each scheduled fault has its own seed, so a replay can omit some of them without changing the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 

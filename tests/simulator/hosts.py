@@ -1,7 +1,5 @@
 """A simulated host: a `ClusterCore`, its disk and the position of its data. It mirrors `node.cluster.driver`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from math import inf

@@ -1,7 +1,5 @@
 """Inject scheduled faults into a simulated cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

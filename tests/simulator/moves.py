@@ -4,8 +4,6 @@ The source sends FINISH, the target claims the slots under a new epoch, and the 
 depend on the simulated network's reachability. No keys move: the code that moves them runs in `tests.simulator.nodes`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

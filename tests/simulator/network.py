@@ -6,8 +6,6 @@ fail, as with an ICMP port-unreachable error.
 Messages are passed as objects. One in SAMPLE_EVERY, and any that might be too large, is also encoded and decoded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import heappush
 from math import inf

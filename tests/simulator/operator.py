@@ -3,8 +3,6 @@
 Like a person with redis-cli, it talks only to nodes that respond, and retries until each task is complete.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

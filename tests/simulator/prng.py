@@ -4,8 +4,6 @@ It is Marsaglia's multiply-with-carry, whose state fits into one machine word. T
 two numbers per datagram. It is not suitable for secrets.
 """
 
-from __future__ import annotations
-
 from collections.abc import MutableSequence
 from hashlib import shake_128
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A host's replication link, as far as its core can see it. There are no keys: a replica copies a position."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The parameters of a randomized run, and how to play, replay and shrink it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -1,16 +1,12 @@
 """Minimize a failing fault schedule by delta debugging (Zeller's ddmin)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
-T = TypeVar("T")
 ATTEMPTS_MAX = 200
 """The default limit on replays."""
 
 
-def shrink(items: Sequence[T], fails: Callable[[Sequence[T]], bool], attempts_max: int = ATTEMPTS_MAX) -> list[T]:
+def shrink[T](items: Sequence[T], fails: Callable[[Sequence[T]], bool], attempts_max: int = ATTEMPTS_MAX) -> list[T]:
     """Return a subset of the failing `items` that still fails, and from which no single item can be removed.
 
     After `attempts_max` calls of `fails`, return the smallest subset found so far.

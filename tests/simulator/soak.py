@@ -3,8 +3,6 @@
 The cluster's shape varies with the seed. Each failure is printed with the command that replays it, and the run goes on.
 """
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import sys

@@ -1,7 +1,5 @@
 """The files in deploy/ are valid and consistent with each other and with the code."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

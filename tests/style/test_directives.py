@@ -1,7 +1,5 @@
 """Every redis.conf directive is documented, and is either read by the code or marked as unsupported."""
 
-from __future__ import annotations
-
 import ast
 import runpy
 from functools import cache

@@ -1,7 +1,5 @@
 """The lint rule that a node reaches its machine only through `HOST`."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Structural rules that import-linter cannot express."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

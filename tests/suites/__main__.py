@@ -5,8 +5,6 @@ servers listen on the ports that the suite expects. The output gives the totals 
 tests that pass only with redis-server.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -3,8 +3,6 @@
 It imports nothing from this project, because the suite may run under another interpreter.
 """
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -3,8 +3,6 @@
 It also skips the tests that fail for want of sentence-transformers, whose models are large.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator
 from typing import Any

@@ -1,7 +1,5 @@
 """A pytest plugin that runs redis-py's suite with our clients in place of RedisCluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 pytest_plugins = ["foreign_plugin"]

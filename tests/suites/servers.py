@@ -1,7 +1,5 @@
 """Start the servers that a suite needs, as nodes, as clusters behind a gateway or as redis-server."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Helpers for CLUSTER RESTOREBATCH on in-process nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

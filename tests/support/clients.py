@@ -1,7 +1,5 @@
 """A common async interface to the blocking, asyncio and Trio clients, so that one test covers all three."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Clusters of real node processes for tests, with helpers for redis-cli."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterable, Sequence
 from pathlib import Path

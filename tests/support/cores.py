@@ -1,9 +1,5 @@
 """A test bench for a single cluster core with a manual clock."""
 
-from __future__ import annotations
-
-from typing import TypeVar
-
 from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.membership.replay_protection import BOOT_BIT
 from pyredis_cluster.gossip.model.config import ClusterConfig
@@ -16,8 +12,6 @@ from pyredis_cluster.gossip.model.position import CAN_LEAD, INTACT, CopyStatus, 
 from pyredis_cluster.gossip.state.outbox import FIRST_SEQUENCE
 
 from tests.simulator.prng import Prng
-
-T = TypeVar("T")
 
 
 class FakeReplication(LocalReplication):
@@ -151,7 +145,7 @@ class Bench:
         self.core.take_effects()
 
 
-def of_type(effects: list[Effect], kind: type[T], message_kind: Kind | None = None) -> list[T]:
+def of_type[T](effects: list[Effect], kind: type[T], message_kind: Kind | None = None) -> list[T]:
     """Filter effects by type, and optionally by message kind."""
     found = [effect for effect in effects if isinstance(effect, kind)]
     if message_kind is None:

@@ -1,7 +1,5 @@
 """Run `pyredis-cluster dashboard` as a process, and call its API."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

@@ -3,8 +3,6 @@
 A block that cannot run locally has a line `<!-- not run: REASON -->` directly above it. Output and diagrams are `text`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Sample doubles for the tests of number formatting."""
 
-from __future__ import annotations
-
 from math import inf, ldexp, nextafter
 from random import Random
 

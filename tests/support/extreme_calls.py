@@ -4,8 +4,6 @@ In a call, `@hash` is a key of that type, `doc` and `json-doc` are indexed by `i
 missing.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Sequence

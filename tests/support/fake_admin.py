@@ -1,7 +1,5 @@
 """An in-memory cluster for resharding tests, with injectable link failures, job failures and ownership changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any

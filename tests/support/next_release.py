@@ -3,8 +3,6 @@
 After each PONG it sends a HINT, and a GREETING if all members have the new version.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

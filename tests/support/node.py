@@ -4,8 +4,6 @@ By default the clock only moves when a test advances it, and randomness is seede
 command can be slow on a busy machine.
 """
 
-from __future__ import annotations
-
 import gc
 from random import Random
 from typing import Any, ClassVar

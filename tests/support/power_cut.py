@@ -5,8 +5,6 @@ after its last completed fsync began, and undoes the creations, renames and dele
 Files are assumed to be append-only. Each recorded file gets a hard link next to the records, so it survives deletion.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -1,7 +1,5 @@
 """Ask a node's HTTP probes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from http.client import HTTPConnection
 

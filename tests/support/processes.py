@@ -1,7 +1,5 @@
 """Real server processes for tests: our nodes and redis-server, on free ports and stopped after each test."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket
@@ -31,8 +29,8 @@ KILL_AFTER_S = 10.0
 POLL_INTERVAL_S = 0.01
 FORK_SERVERS = 4
 # A port is unclaimed between `free_port` and the start of its node, and while a node of `create` is stopped. Each
-# pytest-xdist worker therefore has its own share of the ports for `free_port`, and of those that launchers in the test
-# process choose. No gateway or bus port is in another share, or is ephemeral.
+# pytest-xdist worker therefore has its own share of the ports for `free_port`, and of those that launchers choose, in
+# the test process or in its children. No gateway or bus port is in another share, or is ephemeral.
 SHARED_PORTS = range(13_300, 20_000)
 CHOSEN_PORTS = range(SHARED_PORTS.stop, 22_760)
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
@@ -45,7 +43,8 @@ def _take_share(ports: range) -> range:
 
 
 FIRST_PORT, *_, LAST_PORT = _take_share(SHARED_PORTS)
-local_ports._list_candidates = lambda count: _take_share(CHOSEN_PORTS)[:-count] or CHOSEN_PORTS[:-count]
+_FIRST_CHOSEN, *_, _LAST_CHOSEN = _take_share(CHOSEN_PORTS)
+os.environ[local_ports.PORT_RANGE_VARIABLE] = f"{_FIRST_CHOSEN}-{_LAST_CHOSEN}"
 
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
@@ -63,7 +62,7 @@ def free_ports(count: int) -> int:
             for port in used_ports(ports):
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
-        except (OSError, PortTaken):
+        except OSError, PortTaken:
             continue
         return first
     raise RuntimeError("no free port")
@@ -223,7 +222,7 @@ class ServerProcess(ServerHandle):
                 self.process.wait(KILL_AFTER_S)
             except psutil.NoSuchProcess:
                 pass
-            except (subprocess.TimeoutExpired, psutil.TimeoutExpired):
+            except subprocess.TimeoutExpired, psutil.TimeoutExpired:
                 self.process.kill()
                 self.process.wait()
 

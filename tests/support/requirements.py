@@ -4,8 +4,6 @@ A test declares these with `@pytest.mark.requires("redis-cli")`, which moves it 
 missing, the test is skipped, or fails if the environment variable CI is set.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

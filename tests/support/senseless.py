@@ -1,7 +1,5 @@
 """Generate bus messages that are well-formed and authentic, but make no sense."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 from typing import Any

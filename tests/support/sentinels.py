@@ -1,7 +1,5 @@
 """Sentinels for process tests, which do not act on a slow machine's delays until a test asks them to."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -14,8 +14,6 @@ interpreter, which forks for each test. A test may patch anything, and need not 
 options are forks of one deployed world, which is faster.
 """
 
-from __future__ import annotations
-
 import ast
 import atexit
 import faulthandler

@@ -1,7 +1,5 @@
 """`Processes` in virtual time, for tests that start nodes one by one and mostly wait for timeouts."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Run the Spin model checker."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Scripted simulations get their settings, and can fail."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

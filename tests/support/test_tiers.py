@@ -1,7 +1,5 @@
 """Tiers select the same tests, and hide the same things from them, on every machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

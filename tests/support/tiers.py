@@ -12,8 +12,6 @@ A test's tier never depends on what is installed. Unless it is marked `requires`
 no program outside the virtual environment, so an undeclared dependency fails on every machine.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections import Counter
@@ -124,7 +122,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown() -> Generator[None, None, None]:
+def pytest_runtest_teardown() -> Generator[None]:
     """Lift the ban on processes first, because a test may also tear down the fixtures of earlier ones."""
     _process_ban.undo()
     return (yield)

@@ -1,7 +1,5 @@
 """The `acl apply` and `acl check` commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

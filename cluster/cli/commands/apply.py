@@ -1,7 +1,5 @@
 """The `apply` command."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The `backup` and `restore` commands."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

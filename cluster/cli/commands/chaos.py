@@ -1,7 +1,5 @@
 """The `chaos` command."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

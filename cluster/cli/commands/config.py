@@ -1,7 +1,5 @@
 """The `config get`, `config set` and `config unset` commands."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection, Mapping, Sequence

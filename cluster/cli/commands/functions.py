@@ -1,7 +1,5 @@
 """The `functions load` and `functions list` commands."""
 
-from __future__ import annotations
-
 import sys
 from typing import IO, Any
 

@@ -1,7 +1,5 @@
 """The `import` and `diff` commands."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import re
@@ -59,7 +57,7 @@ def time_value(text: str) -> int:
         return int(match[1])
     try:
         return int(datetime.fromisoformat(text).astimezone(UTC).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise click.BadParameter("expected a time such as 2026-05-17T09:30:00Z, or Unix time in seconds") from None
 
 

@@ -1,7 +1,5 @@
 """The commands for local clusters: `list`, `logs`, `start`, `stop`, `restart`, `kill` and `destroy`."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections import deque

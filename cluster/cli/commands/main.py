@@ -1,7 +1,5 @@
 """The root command of `pyredis-cluster`, which turns errors into messages and exit codes."""
 
-from __future__ import annotations
-
 import re
 import sys
 from itertools import chain

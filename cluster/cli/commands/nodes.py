@@ -1,7 +1,5 @@
 """The `add-node`, `del-node` and `failover` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import closing, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The `status`, `check` and `events` commands."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """The `scale` command. It starts and deletes local nodes, and leaves the rest to the planner."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import click

@@ -1,7 +1,5 @@
 """The `call` and `open` commands."""
 
-from __future__ import annotations
-
 import re
 import sys
 

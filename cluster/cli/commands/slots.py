@@ -1,7 +1,5 @@
 """The `reshard`, `rebalance` and `fix` commands."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command `verify`: check a temporary cluster's guarantees under overlapping faults."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable, Sequence

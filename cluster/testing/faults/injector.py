@@ -1,7 +1,5 @@
 """Match the application's requests against rules, and inject their faults. Each request gets a thread."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The faults. Each is a function that starts while a request is stopped, and does only what can happen to Redis."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The controller's end of DEBUG INTERCEPT. See node/server/interception.py."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """What faults find out about a fixture's servers, and do to them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress

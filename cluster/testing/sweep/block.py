@@ -1,7 +1,5 @@
 """The `with` block in which a run's commands are recorded, and its fault is injected."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 The patterns match the names of an exception's classes, or its text where clients have no class for it.
 """
 
-from __future__ import annotations
-
 import re
 
 from ..faults.kinds import FAULTS

@@ -1,7 +1,5 @@
 """Choose the runs of a sweep from a run without faults, and report their results."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Sequence

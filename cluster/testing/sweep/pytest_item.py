@@ -1,7 +1,5 @@
 """The sweep under pytest: run a test many times with fresh fixtures, and report it once."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Notice the failures that raise nothing in a test's own code: hangs, and crashes of its threads."""
 
-from __future__ import annotations
-
 import _thread
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Keep users who have been revoked meanwhile away from a node that has restarted, or knows that it is behind."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ...execution.acl.users import Users

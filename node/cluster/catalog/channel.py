@@ -1,7 +1,5 @@
 """One request and its reply, on a TCP connection to the bus port. They are encrypted even without TLS."""
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
@@ -60,5 +58,5 @@ class Channel:
         data = await receive_exactly(self._stream, size)
         try:
             return unpack(self._cipher.decrypt(next(self._nonces), data, self._responder))
-        except (InvalidTag, ValueError, TypeError):
+        except InvalidTag, ValueError, TypeError:
             raise ChannelError from None

@@ -1,7 +1,5 @@
 """Save, fetch and propose the contents that the core's `CatalogAgreement` votes on by their stamps."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

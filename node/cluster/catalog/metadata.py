@@ -5,8 +5,6 @@ must not wait for the catalog. So the owner of the database's home slot marks it
 as the deletion of its keys, and then has the entries up to that version deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Final

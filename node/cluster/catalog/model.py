@@ -3,8 +3,6 @@
 A later release adds state under new keys, which this one stores and passes on. Fields that it appends are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

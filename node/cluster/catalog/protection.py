@@ -4,8 +4,6 @@ A marker file beside the data records the protection. The data files cannot, bec
 password, and because a backup has to load anywhere.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import PurePath
 from typing import Final

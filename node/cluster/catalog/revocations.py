@@ -4,8 +4,6 @@ A login is an enabled user with one of its passwords. The catalog keeps only a d
 each set of permissions that a user no longer has.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The catalog of a running node: it takes changes from commands, and puts each version into effect."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field

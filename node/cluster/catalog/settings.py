@@ -3,8 +3,6 @@
 An entry is applied once per process and version, so a later CONFIG SET or ACL SETUSER lasts until the next change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple

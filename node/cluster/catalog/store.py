@@ -1,7 +1,5 @@
 """The file beside nodes.conf that has the contents of the catalog. The node's votes are in nodes.conf."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import PurePath
 from typing import Final

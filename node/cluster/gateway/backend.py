@@ -6,8 +6,6 @@ another node, the rest of its batch is skipped, so the gateway can resend from t
 Any client can open such a connection. Control commands must therefore allow nothing that its user could not do anyway.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgpack

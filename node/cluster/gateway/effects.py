@@ -4,16 +4,12 @@ The logic is written as generators that yield effects. The driver (`Frontend`) c
 result back in. Nodes are identified by ID, and sets of slots are bitmaps.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Generator
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from .protocol import Args, Rejection
-
-T = TypeVar("T")
 
 
 class Outcome(enum.Enum):
@@ -60,7 +56,7 @@ class Wait(enum.Enum):
     COMMANDS = "until the client sends more"
 
 
-Operation = Generator[list[Batch] | Wait, Any, T]
+type Operation[T] = Generator[list[Batch] | Wait, Any, T]
 """Yielding a list sends its batches, at most one per node, and waits for all their outcomes.
 
 If a read's replies have together exceeded the client's output limit, the `yield` raises CommandError.

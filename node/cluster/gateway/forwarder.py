@@ -3,8 +3,6 @@
 A client's data commands are outstanding on one node at a time, so they run in the order sent even across shards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import takewhile
 from random import Random

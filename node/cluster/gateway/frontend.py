@@ -1,7 +1,5 @@
 """The driver of a gateway session: the client's socket, its upstream connections and its pushes."""
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The gateway: a port on which the cluster acts as one Redis server. See docs/guides/gateway.md for its contract."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final

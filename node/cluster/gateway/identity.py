@@ -5,8 +5,6 @@ password has changed since. A gateway that has logged in as a node may therefore
 that the user has the same credentials on both nodes.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from ...execution.acl.auth import authenticate

@@ -7,8 +7,6 @@ see, so no stored value or script reply can pass for a frame. The gateway never 
 whether a command ran.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

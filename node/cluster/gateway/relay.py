@@ -4,8 +4,6 @@ The relay copies bytes and never looks at commands. All its clients go to the sa
 of client IDs. When that node fails they are disconnected, and new connections go to another node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from math import inf

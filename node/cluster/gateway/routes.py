@@ -1,7 +1,5 @@
 """Where the gateway runs each command."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import Final

@@ -5,8 +5,6 @@ on the gateway's node and is changed by the ordinary command handlers. Each upst
 command passes the usual admission checks here, as a whole, before any part of it is sent to a node.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from itertools import islice

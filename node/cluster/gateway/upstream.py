@@ -1,7 +1,5 @@
 """A gateway's connection to one node, owned by one client."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Final, Protocol
 

@@ -7,8 +7,6 @@ A command is answered only once this node's replicas have it. That paces the sou
 source sends FINISH only when every command has been answered.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Callable
@@ -101,7 +99,7 @@ class IncomingMigration:
         connection = self._connection
         try:
             data = connection.sock.recv(READ_BYTES)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             connection.close(f"read error: {error.strerror}")

@@ -1,7 +1,5 @@
 """The state of a slot migration, as CLUSTER GETSLOTMIGRATIONS reports it."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from functools import cached_property

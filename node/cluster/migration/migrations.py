@@ -4,8 +4,6 @@ A slot is in at most one active job, and a role change ends every job. The keys 
 incoming job failed, are purged.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ Once the target owns the slot, the source asks the target to save (CONFIRM), and
 has forgotten the token may have lost keys too, so the source then leaves the file for the operator.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

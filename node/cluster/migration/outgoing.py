@@ -8,8 +8,6 @@ If the source has data files, the target saves the keys before it may claim them
 key. 2. The target claims it. 3. Both crash. The target returns without the key, and the source purges its own copy.
 """
 
-from __future__ import annotations
-
 import logging
 import weakref
 from collections.abc import Callable

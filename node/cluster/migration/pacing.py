@@ -1,7 +1,5 @@
 """How a migration and the source's clients share the capacity: a limit for the snapshot, and one for the writers."""
 
-from __future__ import annotations
-
 BURST_MS = 200
 """How much unused time a rate limit makes up for. A waiting job is only woken by cron."""
 

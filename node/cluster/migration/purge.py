@@ -7,8 +7,6 @@ Unless a migration has shown that another node has the keys, they are set aside 
 1. A owns a slot with keys. 2. An operator assigns the slot to B by force. 3. A's keys are the only copy.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

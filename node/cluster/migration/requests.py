@@ -4,8 +4,6 @@ A task moves no data. It asks the slots' owner for an ordinary migration under t
 each failure. The target accepts such a migration only while the task is active, so a cancelled task never moves a slot.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from functools import partial

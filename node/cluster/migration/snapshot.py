@@ -4,8 +4,6 @@ Small keys go in batches and large ones in pieces, so the target applies the sna
 is taken at once. A large one is written by a forked child.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence

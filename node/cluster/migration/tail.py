@@ -1,7 +1,5 @@
 """The writes to migrating slots that follow their snapshot."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The arguments and replies that array commands share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

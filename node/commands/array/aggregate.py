@@ -1,7 +1,5 @@
 """AROP. As in Redis, it computes with long doubles and skips elements that are not numbers."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from decimal import Context, Decimal

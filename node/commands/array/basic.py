@@ -1,7 +1,5 @@
 """The commands that write, delete and read array elements. Removing the last element deletes the key."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -1,7 +1,5 @@
 """ARGREP."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import methodcaller

@@ -1,7 +1,5 @@
 """The commands that describe an array."""
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final
 

@@ -3,8 +3,6 @@
 The handlers only parse arguments; `gossip.admin` implements the rules. Changes are persisted before the reply is sent.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import islice

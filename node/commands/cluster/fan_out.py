@@ -1,7 +1,5 @@
 """CLUSTER FANOUT, with which another node runs its client's cluster-wide command on this shard."""
 
-from __future__ import annotations
-
 import hmac
 
 from pyredis_cluster.gossip.model import slot_set
@@ -33,7 +31,7 @@ def cluster_fanout(server: DataNode, client: Client, args: list[bytes]) -> bytes
         request, slots = Request(*unpack(args[2])), slot_set.decode(args[3])
         user, database = server.users.get(request.user), server.keyspace.databases[request.database]
         has_same_login = user is not None and hmac.compare_digest(request.credentials, user.credentials_digest())
-    except (ValueError, TypeError, IndexError, Dropped):
+    except ValueError, TypeError, IndexError, Dropped:
         raise CommandError("Invalid request") from None
     if user is None or not has_same_login:
         return bulk(encode_answer(Answer(Outcome.RETRY, "The user differs between nodes. See `acl check`.")))

@@ -1,7 +1,5 @@
 """CLUSTER GATEWAY: the handshake with which gateways connect to a node's data port."""
 
-from __future__ import annotations
-
 from ...cluster.gateway import identity
 from ...cluster.gateway.backend import Backend
 from ...execution.acl.auth import block_if_throttled, start_session

@@ -1,7 +1,5 @@
 """CLUSTER IMPORTBATCH, with which `pyredis-cluster import` applies writes together with their source offset."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE

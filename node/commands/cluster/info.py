@@ -1,7 +1,5 @@
 """Read-only CLUSTER subcommands, which report this node's view in Redis's formats (Redis: cluster.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pyredis_cluster.gossip import admin

@@ -3,8 +3,6 @@
 The journal gets ordinary commands in its place, so Redis can still replicate this node and load its AOF.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from typing import Final

@@ -4,8 +4,6 @@ A cursor contains a hash tag for its slot, so clients and nodes route it like a 
 only valid on a node with the same hash seed; other nodes restart the slot.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -4,8 +4,6 @@ MIGRATESLOTS, GETSLOTMIGRATIONS and CANCELSLOTMIGRATIONS follow Valkey 9. MIGRAT
 jobs. SYNCSLOTS is the internal protocol between the source and the target.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, slot_ranges

@@ -1,7 +1,5 @@
 """CLUSTER SLOT-STATS: key counts and resource usage for each slot of this shard (Valkey 8: cluster_slot_stats.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Connection commands: PING, ECHO, SELECT, QUIT, RESET, HELLO, AUTH (Redis: server.c, networking.c, acl.c)."""
 
-from __future__ import annotations
-
 from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE, SELECT_IN_CLUSTER
 
 from ...execution.acl.auth import authenticate, block_if_throttled, reset_to_default_user

@@ -1,7 +1,5 @@
 """CLIENT subcommands, except those for tracking (Redis: clientCommand in networking.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import CLIENT_NO_LISTENERS, CLIENT_NO_TOUCH, CLIENT_REPLY, Client
 from ...execution.client_info import check_client_name, info_line, is_valid_attribute
 from ...execution.command import command

@@ -1,7 +1,5 @@
 """CLIENT TRACKING and related subcommands for client-side caching (Redis: networking.c, tracking.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...execution.client import CLIENT_CACHING, Client, TrackingState

@@ -1,7 +1,5 @@
 """DUMP, RESTORE and RESTORE-ASKING, with payloads that are compatible with Redis."""
 
-from __future__ import annotations
-
 import logging
 
 from ...execution.client import Client

@@ -3,8 +3,6 @@
 Expiry times are propagated as PEXPIREAT, or as a deletion if they are in the past.
 """
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...protocol.arguments.numbers import INT64_MAX, INT64_MIN, format_integer, integer_or_none

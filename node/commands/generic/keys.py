@@ -3,8 +3,6 @@
 Moved and copied values keep their TTL. UNLINK and the lazyfree directives free large values incrementally.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import repeat
 

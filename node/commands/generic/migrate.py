@@ -1,7 +1,5 @@
 """MIGRATE: transfer keys to another node in one round trip, atomically for each key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """OBJECT: inspect a value without updating its LRU or LFU metadata (Redis: objectCommand in object.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...execution.memory.eviction import Eviction

@@ -1,7 +1,5 @@
 """SORT and SORT_RO (Redis: sort.c). As in Redis, elements of equal numeric weight are ordered by their bytes."""
 
-from __future__ import annotations
-
 import locale
 from collections.abc import Sequence
 from struct import Struct

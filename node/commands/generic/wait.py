@@ -1,7 +1,5 @@
 """WAIT and WAITAOF: block until a client's writes are replicated or fsynced (Redis: replication.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...execution.client import Client

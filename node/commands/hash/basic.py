@@ -4,8 +4,6 @@ Removing a hash's last field deletes its key. HSET clears a field's TTL, whereas
 HINCRBYFLOAT is propagated as its result. HRANDFIELD picks fields uniformly.
 """
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...execution.scope import scan_collection

@@ -4,8 +4,6 @@ They are propagated with absolute times and without conditions. An expiry time i
 writes that involve no TTL as HSET or HDEL, which Redis 7 also understands.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """EVAL, its variants and the SCRIPT subcommands (Redis: eval.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import Command, command, numkeys
 from ...protocol.errors import CommandError

@@ -1,7 +1,5 @@
 """FCALL and the FUNCTION subcommands (Redis: functions.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from ...execution.client import CLIENT_MIGRATION, CLIENT_TRUSTED, Client

@@ -1,7 +1,5 @@
 """ACL subcommands (Redis: aclCommand in acl.c)."""
 
-from __future__ import annotations
-
 from ...execution.acl.categories import acl_categories, all_categories
 from ...execution.acl.log import Entry
 from ...execution.acl.rules import Selector

@@ -1,7 +1,5 @@
 """CATALOG subcommands, which read and change the users and settings of the whole cluster."""
 
-from __future__ import annotations
-
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 
 from ...cluster.catalog.local import Plan

@@ -1,7 +1,5 @@
 """COMMAND subcommands (Redis: commandCommand in server.c)."""
 
-from __future__ import annotations
-
 from ...execution.acl.categories import acl_categories
 from ...execution.client import Client
 from ...execution.command import Command, CommandTable, command, subcommands_of

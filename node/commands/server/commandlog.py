@@ -1,7 +1,5 @@
 """SLOWLOG and COMMANDLOG: logs of slow commands, large requests and large replies (Valkey: commandlog.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command
 from ...execution.observability.command_log import CommandLog, Entry

@@ -1,7 +1,5 @@
 """CONFIG subcommands (Redis: config.c)."""
 
-from __future__ import annotations
-
 import logging
 
 from ...config.rewrite import rewrite

@@ -4,8 +4,6 @@ Each SCAN call does bounded work, and a full iteration returns every key that ex
 are always propagated, even if there were no keys.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 
 from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE

@@ -4,13 +4,11 @@ Each subcommand is a function whose one-line docstring appears in DEBUG HELP. Th
 exist in Redis; `pyredis_cluster.testing` is built on them.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from pyredis_cluster.gossip.model.messages import Kind
 
@@ -40,8 +38,7 @@ from .metadata import clear_metadata
 
 log = logging.getLogger("pyredis")
 
-S = TypeVar("S", bound=Server)
-Function = Callable[[S, Client, list[bytes]], bytes]
+type Function[S: Server] = Callable[[S, Client, list[bytes]], bytes]
 subcommands: dict[bytes, tuple[int, int, str, Function[Any], type[Server]]] = {}
 
 ARGUMENTS_MAX = 1 << 31
@@ -65,7 +62,7 @@ _NEEDS_DATASET = {b"change-repl-id", b"empty", b"evict", b"expire", b"loadaof", 
 _PROTOCOL_TYPES = "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
 
 
-def subcommand(
+def subcommand[S: Server](
     kind: type[S], syntax: str, min_args: int, max_args: int | None = None
 ) -> Callable[[Function[S]], Function[S]]:
     """Register a subcommand for a kind of server. The argument counts include DEBUG and the subcommand's name."""

@@ -1,7 +1,5 @@
 """HOTKEYS subcommands: find the keys that use the most CPU time or network traffic (Redis 8.6: hotkeys.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from pyredis_cluster.gossip.model import slot_set

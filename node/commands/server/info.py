@@ -1,7 +1,5 @@
 """INFO, TIME and SHUTDOWN (Redis: server.c, db.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import CLIENT_SCRIPT, Client
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import NO_REPLY, OK, bulk_array

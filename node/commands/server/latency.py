@@ -1,7 +1,5 @@
 """LATENCY subcommands (Redis: latency.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import Command, command, subcommands_of
 from ...execution.histogram import cumulative_us

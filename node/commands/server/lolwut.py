@@ -1,7 +1,5 @@
 """LOLWUT: draw the Rule 30 cellular automaton and report the server's version (Redis: lolwut.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command
 from ...protocol.arguments.numbers import parse_integer, parse_integer_between

@@ -1,7 +1,5 @@
 """MEMORY subcommands (Redis: memoryCommand in object.c)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from ...execution.client import Client

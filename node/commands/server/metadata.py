@@ -1,7 +1,5 @@
 """METADATA subcommands, which replay and restore the metadata of modules. See `keyspace.metadata`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE

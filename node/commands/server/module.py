@@ -1,7 +1,5 @@
 """MODULE subcommands (Redis: module.c)."""
 
-from __future__ import annotations
-
 from ...execution.acl.protected import NOT_ALLOWED, is_allowed
 from ...execution.client import Client
 from ...execution.command import command

@@ -1,7 +1,5 @@
 """MONITOR (Redis: monitorCommand)."""
 
-from __future__ import annotations
-
 from ...execution.client import CLIENT_MONITOR, CLIENT_REPLICA, Client
 from ...execution.observability.observation import Observation
 from ...protocol.errors import CommandError

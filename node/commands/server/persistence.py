@@ -1,7 +1,5 @@
 """SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE."""
 
-from __future__ import annotations
-
 from pyredis_cluster.client.protocol.error_texts import SAVE_IN_PROGRESS
 
 from ...execution.client import Client

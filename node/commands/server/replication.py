@@ -1,7 +1,5 @@
 """Replication commands: REPLICAOF, FAILOVER, PSYNC, SYNC, REPLCONF and ROLE (Redis: replication.c)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from functools import partial

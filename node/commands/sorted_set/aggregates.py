@@ -3,8 +3,6 @@
 Sets are valid inputs, and their members have the score 1. As in Redis, a NaN sum or product becomes 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import islice
 from math import isnan

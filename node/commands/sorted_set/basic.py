@@ -1,7 +1,5 @@
 """Basic sorted set commands (Redis: t_zset.c)."""
 
-from __future__ import annotations
-
 from math import isnan
 from typing import cast
 

@@ -3,8 +3,6 @@
 Each is propagated as ZPOPMIN or ZPOPMAX of a single key. None blocks inside a transaction.
 """
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import KeySpec, command, key, keys, numkeys
 from ...protocol.arguments.multi_key import parse_multi_pop

@@ -3,12 +3,10 @@
 A range is parsed before the key is looked up, and then converted to ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from math import inf, isnan
-from typing import Any, TypeVar
+from typing import Any
 
 from ...execution.client import Client
 from ...execution.command import command, key
@@ -116,19 +114,17 @@ class _ZrangeOptions(_StoreOptions, _ReplyOptions):
 
 _NO_OPTIONS = _RangeOptions()
 
-_AnyOptions = TypeVar("_AnyOptions", bound=_RangeOptions)
-
 
 @lru_cache(maxsize=256)
 def _parse_cached(kind: Any, *words: bytes) -> Any:
     return kind.parse([*words], 0)
 
 
-def _parse_options(kind: type[_AnyOptions], args: list[bytes], first: int) -> _AnyOptions:
+def _parse_options[AnyOptions: _RangeOptions](kind: type[AnyOptions], args: list[bytes], first: int) -> AnyOptions:
     """Parse options into a shared object. Applications repeat a few combinations, which cost as much as the query."""
     if len(args) > CACHED_MAX_ARGS:
         return kind.parse(args, first)
-    options: _AnyOptions = _parse_cached(kind, *args[first:])  # type: ignore[arg-type]
+    options: AnyOptions = _parse_cached(kind, *args[first:])  # type: ignore[arg-type]
     return options
 
 

@@ -1,7 +1,5 @@
 """The notification of changes to a stream's groups and metadata."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...storage.keyspace.database import Database
 from ...storage.keyspace.observer import Event

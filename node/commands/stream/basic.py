@@ -3,8 +3,6 @@
 XADD is propagated deterministically, with the ID that it generated and the exact result of trimming.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

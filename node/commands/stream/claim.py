@@ -3,8 +3,6 @@
 Each claimed entry is propagated as its own XCLAIM with the resulting state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Final

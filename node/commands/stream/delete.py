@@ -4,8 +4,6 @@ Effects are propagated as commands that older Redis versions understand: XDEL, X
 The exception is DELREF with a long key, which one XACK for each group would repeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -3,8 +3,6 @@
 As in Redis, changes that only affect consumer groups do not fail WATCH.
 """
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...protocol.arguments.numbers import parse_integer

@@ -3,8 +3,6 @@
 An entry is propagated as an XADD without IDMP, followed by an optional XIDMPRECORD for receivers that support it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from struct import pack
 from typing import Final

@@ -1,7 +1,5 @@
 """XINFO subcommands (Redis: xinfoCommand in t_stream.c)."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -3,8 +3,6 @@
 XREADGROUP is propagated as its effects: an XCLAIM for each entry that became pending, or XGROUP SETID with NOACK.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Final

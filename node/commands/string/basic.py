@@ -1,7 +1,5 @@
 """Basic string commands: GET, MSET, SETEX, APPEND, GETRANGE and others (Redis: t_string.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import CLIENT_TRUSTED, Client
 from ...execution.command import command, key, keys
 from ...protocol.arguments.numbers import format_integer, parse_integer

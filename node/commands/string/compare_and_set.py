@@ -3,8 +3,6 @@
 Only the effect is propagated, never the condition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from xxhash import xxh3_64_hexdigest

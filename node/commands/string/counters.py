@@ -1,7 +1,5 @@
 """Counters: INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT (Redis: t_string.c)."""
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command, key
 from ...protocol.arguments.long_double import add_decimals

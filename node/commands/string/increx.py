@@ -3,8 +3,6 @@
 A rejected increment changes neither the value nor the TTL. The result is propagated as SET.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from fractions import Fraction

@@ -4,8 +4,6 @@ Each row of the table is one big integer, computed with Hyyrö's bit-parallel re
 Redis does, so the reported ranges are the same.
 """
 
-from __future__ import annotations
-
 from ...execution.client import Client
 from ...execution.command import command, keys
 from ...protocol.arguments.numbers import parse_integer

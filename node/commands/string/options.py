@@ -3,8 +3,6 @@
 They are propagated with absolute times and without conditions, so that replicas reach the same state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...execution.client import Client

@@ -3,8 +3,6 @@
 An unauthenticated client has the CLIENT_AUTH flag, which limits it to commands that need no login.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable
 

@@ -1,7 +1,5 @@
 """ACL categories (Redis: setImplicitACLCategories)."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from ...storage.types.base import VALUE_TYPES

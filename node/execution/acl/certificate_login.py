@@ -1,7 +1,5 @@
 """Log clients in by their TLS certificate: tls-auth-clients-user (Valkey: autoAuthenticateClientFromCert)."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 

@@ -3,8 +3,6 @@
 SELECT needs access only to its target, because every client starts in database 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from ...protocol.arguments.numbers import INT_MAX, integer_or_none

@@ -1,7 +1,5 @@
 """ACL LOG and the denial counters in INFO (Redis: addACLLogEntry)."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice

@@ -8,11 +8,8 @@ All user names share the address's attempts, with one exception. A user that has
 attempts of its own there, so that one application with an old password does not lock out the others on its host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from math import ceil
-from typing import TypeVar
 
 from pyredis_cluster.gossip.state.rate_limit import RateLimit
 
@@ -24,7 +21,6 @@ RECORDS_MAX = 10_000
 
 _Key = tuple[Hashable, bytes | None]
 """An address and a user name, which is None for the attempts that all new users share."""
-_Value = TypeVar("_Value")
 
 
 class LoginThrottle:
@@ -56,7 +52,7 @@ class LoginThrottle:
         _store(self._known, (address, name), None)
 
 
-def _store(table: dict[_Key, _Value], key: _Key, value: _Value) -> None:
+def _store[Value](table: dict[_Key, Value], key: _Key, value: Value) -> None:
     table.pop(key, None)
     table[key] = value
     if len(table) > RECORDS_MAX:

@@ -1,7 +1,5 @@
 """The `enable-*` directives, which allow an action for all clients, local clients or none."""
 
-from __future__ import annotations
-
 import socket
 
 from ..client import Client

@@ -4,8 +4,6 @@ Rules apply from left to right and are resolved to a set of commands when they a
 plus pattern matching for each key. Parsing a selector's description gives an equivalent selector.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from enum import IntFlag
 from functools import lru_cache

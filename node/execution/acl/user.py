@@ -1,7 +1,5 @@
 """An ACL user: a name, password hashes and selectors (Redis: acl.c)."""
 
-from __future__ import annotations
-
 import hmac
 import re
 from hashlib import sha256

@@ -3,8 +3,6 @@
 The default user always exists and is the same object for the server's lifetime. Changes are atomic.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import os

@@ -3,8 +3,6 @@
 Browsers send `POST` or `Host:` before any body, so either closes the connection (Redis: securityWarningCommand).
 """
 
-from __future__ import annotations
-
 import logging
 
 from ...host.clock import Clock

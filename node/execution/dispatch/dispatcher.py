@@ -4,8 +4,6 @@
 runs every command, whether it comes from a client, a transaction, a script or the journal.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from ...host.internal_errors import report

@@ -3,8 +3,6 @@
 Replaying such a command would apply all of it, and skipping it none. The journal gets its keys as they are instead.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 

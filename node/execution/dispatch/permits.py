@@ -4,8 +4,6 @@ A permit lists the conditions under which the same decision would be made again.
 that does not match one gets the full checks. Permits are stored with the user, who loses them when its rules change.
 """
 
-from __future__ import annotations
-
 from ...native.binding import overridden_in_c
 from ...protocol.arguments.glob import matches
 from ..client import (

@@ -6,8 +6,6 @@ A module or database that this node lacks always stops the replay, before the tr
 Any replica stops at an internal error, or if a custom module's command fails: it may have another module version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Clients are measured ten times a second, and whenever total memory has grown by 
 buffer limits are applied first.
 """
 
-from __future__ import annotations
-
 import logging
 
 from ...config.config import Config

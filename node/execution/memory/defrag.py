@@ -4,8 +4,6 @@ A pass changes no values and no iteration order, and pauses while a forked child
 pass could not remove does not trigger another. Requires the C extension, which does the moving.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from sys import getrefcount

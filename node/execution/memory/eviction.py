@@ -9,8 +9,6 @@ The C allocator reports how much an eviction has freed. Pure Python estimates it
 that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from sys import getsizeof

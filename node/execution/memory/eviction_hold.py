@@ -10,8 +10,6 @@ so that a write evicts only what it adds. That lasts until the data fits or an o
 a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import PurePath

@@ -4,8 +4,6 @@ Victims are chosen in batches: the lowest-ranked of a random sample that is maxm
 as selective as the pool of Redis (evict.c), and the cost per key is constant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from operator import itemgetter

@@ -8,8 +8,6 @@ Instead, free blocks are found by allocating them: a block that `malloc` returns
 its pages can be dropped. The blocks are held until the scan ends, so that each is found only once.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 from collections.abc import Callable, Iterator

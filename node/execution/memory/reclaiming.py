@@ -4,8 +4,6 @@ This covers active expiry, eviction while idle, lazy freeing, packing of collect
 pages to the system and defragmentation. Only a primary that is not paused, loading or importing slots expires keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -3,12 +3,9 @@
 A client must match every filter. If a filter is repeated, the last one applies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from ...protocol.arguments.numbers import INT64_MAX, integer_or_none, parse_integer, parse_integer_between
 from ...protocol.arguments.options import Options, option
@@ -25,15 +22,13 @@ from ..client_info import (
     parse_client_type,
 )
 
-T = TypeVar("T")
-
 Predicate = Callable[[Client, Client], bool]
 """Takes (caller, other) and returns whether `other` matches."""
 
 FLAG_LETTERS = frozenset("OSMPxbtRBdcuAUreTN")
 
 
-def _equals(
+def _equals[T](
     read: Callable[[Client], T], parse: Callable[[bytes], T], negate: bool = False
 ) -> Callable[[bytes], Predicate]:
     """Return an option parser whose filter compares a client attribute with the option's argument."""

@@ -1,7 +1,5 @@
 """Bounded logs of slow commands, large requests and large replies (Redis: slowlog.c; Valkey: commandlog.c)."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from itertools import islice

@@ -3,8 +3,6 @@
 Every item that weighs more than `total / entries_max` is retained. Reported weights are lower bounds.
 """
 
-from __future__ import annotations
-
 import heapq
 
 

@@ -3,8 +3,6 @@
 A session uses bounded memory. There is no overhead while none is active.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from random import Random

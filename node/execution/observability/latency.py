@@ -3,8 +3,6 @@
 Each event keeps its last SAMPLES_MAX samples, at most one per second. Event names never come from clients.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from statistics import mean

@@ -3,8 +3,6 @@
 Admin commands are omitted and secrets are redacted. Output buffer limits apply to slow monitors.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ...protocol.quoting import quote

@@ -4,8 +4,6 @@ Disabled features cost nothing: the dispatcher compares a command's duration and
 calls this module only when one is exceeded. Registering an observer with `watch` sends all commands down the slow path.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Record the latest data commands, so that an application's tests can check what it sent. Secrets are redacted."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from sys import getsizeof

@@ -1,7 +1,5 @@
 """The moving averages behind INFO's `instantaneous_*` fields."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ...host.allocated import Allocated

@@ -3,8 +3,6 @@
 A command, transaction or script is counted only if all its keys are in one slot. Unused slots take no memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from heapq import nlargest

@@ -4,8 +4,6 @@ A message is encoded once per protocol, regardless of the number of subscribers.
 it has subscribers. `Peers` carries messages between nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 

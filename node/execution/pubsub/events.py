@@ -4,8 +4,6 @@ An event's name comes from the command's definition (`@command(event=...)`), or 
 `Database.mark_modified` if the command has several events.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ...config.special import NOTIFY_ALL

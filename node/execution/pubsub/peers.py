@@ -5,8 +5,6 @@ is retransmitted: messages in flight on a broken connection are lost, as in Redi
 A subscriber waits until the other nodes acknowledge the subscription, for at most SUBSCRIBE_WAIT_MS.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from array import array

@@ -6,8 +6,6 @@ A key is tracked before its value is sent, and untracked when its invalidation i
 BCAST reports only the keys that the client's user may read. Other modes report keys that the client has named itself.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The Linux backend. Its docstrings define the interface."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl
@@ -26,8 +24,6 @@ _IPV6_RECVERR = 25
 _ANCILLARY_BYTES = 256
 _PR_SET_PDEATHSIG = 1
 _PR_SET_THP_DISABLE = 41
-_CLONE_NEWUSER = 0x10000000
-_CLONE_NEWNET = 0x40000000
 _SIOCSIFFLAGS = 0x8914
 _IFF_UP = 1
 _NETLINK_SOCK_DIAG = 4
@@ -125,7 +121,7 @@ def claim_port(number: int) -> Iterator[None]:
 def enter_network_namespace() -> None:
     """Move this single-threaded process into a new network with only a loopback interface, or raise OSError."""
     uid, gid = os.getuid(), os.getgid()
-    _check(_libc().unshare(_CLONE_NEWUSER | _CLONE_NEWNET))  # os.unshare needs Python 3.12.
+    os.unshare(os.CLONE_NEWUSER | os.CLONE_NEWNET)
     for name, text in (("setgroups", "deny"), ("uid_map", f"0 {uid} 1"), ("gid_map", f"0 {gid} 1")):
         Path("/proc/self", name).write_text(text)
     with socket.socket() as sock:

@@ -1,7 +1,5 @@
 """The portable backend, for macOS. See `_linux` for the interface and docs/reference/platforms.md for its limits."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl
@@ -140,7 +138,7 @@ def _try_lock(fd: int, path: str) -> bool:
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         return os.path.samestat(os.fstat(fd), os.stat(path))  # The previous holder may have removed the file.
-    except (BlockingIOError, FileNotFoundError):
+    except BlockingIOError, FileNotFoundError:
         return False
 
 

@@ -1,7 +1,5 @@
 """Import the libraries of an extra on first use."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import os

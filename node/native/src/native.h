@@ -63,13 +63,8 @@ static inline bool is_zero(PyObject *number) {
     return number == native_zero;
 }
 
-#if PY_VERSION_HEX >= 0x030C0000
 #define DIGITS(number) ((PyLongObject *)(number))->long_value.ob_digit
 #define IS_POSITIVE(number, digits) ((((PyLongObject *)(number))->long_value.lv_tag & ~(uintptr_t)4) == (digits) << 3)
-#else
-#define DIGITS(number) ((PyLongObject *)(number))->ob_digit
-#define IS_POSITIVE(number, digits) (Py_SIZE(number) == (digits))
-#endif
 
 /* Return the value of an int, clamped to 64 bits. */
 static inline long long int_of(PyObject *number) {

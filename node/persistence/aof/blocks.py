@@ -7,8 +7,6 @@ write. `unsynced` counts the bytes before the block that a power cut may still t
 the block's offset. Commands outside blocks are accepted, because Redis may have written any part of a file.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterable

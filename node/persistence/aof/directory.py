@@ -1,7 +1,5 @@
 """The AOF directory: atomic manifest updates, and the upgrade from the single file used before Redis 7."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -7,8 +7,6 @@ A further file records how much of the last one has been synced. No block can sh
 written before its fsync.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import PurePath

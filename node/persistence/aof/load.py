@@ -4,8 +4,6 @@ An incomplete transaction is never applied. Only the last file may lack writes t
 truncated to its valid prefix. Anything else that is invalid raises DamageError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

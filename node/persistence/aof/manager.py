@@ -4,8 +4,6 @@ With `appendfsync always`, no reply is sent before its write is on disk. While t
 and unwritten data is kept for a retry.
 """
 
-from __future__ import annotations
-
 import enum
 import logging
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Manifests are immutable, and this module does no I/O. A change takes effect when `AofFiles.put` writes it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Final, Self
 

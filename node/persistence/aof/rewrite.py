@@ -3,8 +3,6 @@
 The old files stay authoritative until the manifest that names the new base is on disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

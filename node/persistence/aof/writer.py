@@ -4,8 +4,6 @@ The file contains the journal up to `offset` and is durable up to `synced_offset
 `synced_offset`, so that it can be written again after a disk error.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ A batch is a short RDB file with a checksum. It holds strings and small hashes, 
 running a command would cost more than storing the value. Any other value is sent as commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 

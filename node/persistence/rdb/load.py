@@ -1,7 +1,5 @@
 """Loading a snapshot into a keyspace, in bounded steps."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import suppress

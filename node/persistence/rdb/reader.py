@@ -4,8 +4,6 @@ The parser buffers only the current incomplete element, and never allocates memo
 input raises `RdbFormatError` with its offset in the snapshot, after which the parser cannot be used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 The snapshot is generated in bounded chunks, for files and for full syncs alike. The keyspace must not change meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 

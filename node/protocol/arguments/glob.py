@@ -7,8 +7,6 @@ A pattern of only literals and stars needs no compilation. Any other becomes a r
 ten microseconds per byte, so a client may send only short ones.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Values have a 64-bit mantissa and are rounded once, half to even. Doubles would print differently from Redis.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from math import inf

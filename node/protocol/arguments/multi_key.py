@@ -1,7 +1,5 @@
 """Arguments that the multi-key commands of lists, sets and sorted sets share."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ..errors import SyntaxError_

@@ -1,7 +1,5 @@
 """Parsers for integers, floats and cursors. Each accepts exactly what Redis does and raises its errors."""
 
-from __future__ import annotations
-
 import re
 from math import isinf
 

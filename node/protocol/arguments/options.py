@@ -11,19 +11,14 @@
 As in Redis, arguments are read from left to right and the first invalid one determines the error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import isfunction
-from typing import Any, ClassVar, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, cast
 
 from ...native.binding import overridden_in_c
 from ..errors import CommandError, SyntaxError_
-
-T = TypeVar("T")
-D = TypeVar("D")
 
 Takes = int | Callable[[list[bytes], int], int]
 """The number of arguments after a keyword, or a function of (args, position of the first) that computes it."""
@@ -66,12 +61,12 @@ def flag(word: str, *, group: str = "", once: bool = False) -> bool:
     return cast(bool, _Declaration({word: True}, False, group=group, once=once))
 
 
-def choice(words: Mapping[str, T], default: D, *, group: str = "", once: bool = False) -> T | D:
+def choice[T, D](words: Mapping[str, T], default: D, *, group: str = "", once: bool = False) -> T | D:
     """Declare alternative keywords and their values. The last one given wins."""
     return cast("T | D", _Declaration(words, default, group=group, once=once))
 
 
-def option(
+def option[T, D](
     word: str, parse: Callable[..., T], default: D, *, takes: Takes = 1, group: str = "", once: bool = False
 ) -> T | D:
     """Declare a keyword that is followed by `takes` arguments.
@@ -81,7 +76,7 @@ def option(
     return cast("T | D", _Declaration({word: None}, default, parse, takes, group=group, once=once))
 
 
-def one_of(
+def one_of[T](
     tags: Mapping[str, T], *, group: str, once: bool = False, parse: Callable[[T, bytes], Any] | None = None
 ) -> tuple[T, Any] | None:
     """Declare mutually exclusive keywords with one argument each, such as EX and PX. The value is (tag, argument).
@@ -91,12 +86,12 @@ def one_of(
     return cast(None, _Declaration(tags, None, parse or bytes, 1, group=group, once=once))
 
 
-def repeated(word: str, parse: Callable[..., T], *, takes: Takes = 1) -> Sequence[T]:
+def repeated[T](word: str, parse: Callable[..., T], *, takes: Takes = 1) -> Sequence[T]:
     """Declare an option that collects one value each time it is given."""
     return cast("Sequence[T]", _Declaration({word: None}, (), parse, takes, repeats=True))
 
 
-def any_of(first: T, *others: T) -> T:
+def any_of[T](first: T, *others: T) -> T:
     """Declare options that set the same attribute, which has the default of the first.
 
     The last one given wins. If they are `repeated`, their values are collected in the order given.

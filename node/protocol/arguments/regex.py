@@ -4,8 +4,6 @@ Redis's library, TRE, has POSIX's extended syntax over bytes, with extensions. A
 and rejected if RE2 cannot give it the same meaning.
 """
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum
 from typing import Final

@@ -1,7 +1,5 @@
 """The options and reply shared by SCAN, SSCAN, HSCAN and ZSCAN (Redis: scanGenericCommand)."""
 
-from __future__ import annotations
-
 from itertools import compress
 
 from ..errors import CommandError, SyntaxError_

@@ -1,7 +1,5 @@
 """The timeout argument of blocking commands."""
 
-from __future__ import annotations
-
 from ..errors import CommandError
 from .long_double import from_ratio, parse_long_double
 from .numbers import INT64_MAX

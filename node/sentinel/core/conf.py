@@ -1,7 +1,5 @@
 """The `sentinel` lines of sentinel.conf, which hold both the options and the state. Redis can read them too."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

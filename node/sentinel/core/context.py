@@ -1,7 +1,5 @@
 """The state that all parts of one Sentinel share."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """What the core asks its driver to do, and the `InstanceLink` through which the two share a connection."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple

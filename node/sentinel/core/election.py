@@ -4,8 +4,6 @@ Both use SENTINEL IS-MASTER-DOWN-BY-ADDR. An epoch has at most one elected leade
 Sentinel votes once per epoch, and a vote counts only once it is saved.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import Final

@@ -6,11 +6,9 @@ One question decides its course: does the old primary, asked after the election,
 data? Then it may acknowledge writes, and gives up its role only through a handover, whatever it answers to PING.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 from pyredis_cluster.gossip.model.transitions import Transitions
 
@@ -23,8 +21,7 @@ from .instances import DataServer
 from .messages import Report, parse_report
 from .selection import choose_follower, choose_replacement
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 REPORTS_TIMEOUT_MS: Final = 2000
 """How long a choice waits for servers that may be down. On slow machines, `Group.stretch` extends every timeout."""

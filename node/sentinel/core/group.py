@@ -1,7 +1,5 @@
 """The members of a group: a named primary, its replicas, and the other Sentinels that monitor it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Host names. Addresses are compared by IP, so that a server known under two names counts once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from ipaddress import ip_address

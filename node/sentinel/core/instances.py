@@ -1,7 +1,5 @@
 """The processes that a Sentinel watches: its connections to each, and what each has last said."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """What a Sentinel reads from the network: the hellos of its peers, and the INFO of servers."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -141,5 +139,5 @@ def parse_report(reply: object) -> Report | None:
             is_announced=info.get("replica_announced") != "0",
             protects_hellos=info.get("hello_channel_protected") == "1",
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None

@@ -1,7 +1,5 @@
 """The supervision of one group: probe its members, decide which are down, and repair its replication."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ...protocol.errors import CommandError

@@ -3,8 +3,6 @@
 Whatever has happened to the primary, `_find_intact` and `_is_required` describe the copies and `choose` decides.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from pyredis_cluster.gossip.model.position import NO_DATA, Position

@@ -4,8 +4,6 @@ For each input, a driver calls `advance`, passes the input on, and carries out `
 Whenever `context.is_saved` is false, it tries to save sentinel.conf before it carries out an effect or sends a reply.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

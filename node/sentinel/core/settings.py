@@ -1,7 +1,5 @@
 """The options of a Sentinel, under their names in sentinel.conf and in the SENTINEL subcommands."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field, fields
 from typing import Any, Final

@@ -4,8 +4,6 @@ A signed hello has a ninth field, so Redis's Sentinel ignores it. It is valid on
 it was signed.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Iterable
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Section and field names follow Redis. Fields of features that this server lacks are zero.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -3,8 +3,6 @@
 Redis updates these histograms on every write. Here they are computed when asked for, so that commands pay nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The human-readable output of LATENCY DOCTOR and LATENCY GRAPH."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import zip_longest
 

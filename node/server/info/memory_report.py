@@ -1,7 +1,5 @@
 """MEMORY DOCTOR: memory problems and advice on fixing them."""
 
-from __future__ import annotations
-
 from ...host.memory import container_limit_bytes, human_bytes
 from ...host.system import HOST
 from ..data_node import DataNode

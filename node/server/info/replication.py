@@ -1,7 +1,5 @@
 """The replication fields of INFO, with Redis's names for fields and roles."""
 
-from __future__ import annotations
-
 from ...replication.lineage import encode_branches
 from ...replication.primary_link import LinkState, PrimaryLink
 from ...replication.restart_guard import AHEAD

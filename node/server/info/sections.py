@@ -3,8 +3,6 @@
 Python's own allocator does not report fragmentation, so without the C extension it appears in `rss_overhead_bytes`.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import resource

@@ -3,8 +3,6 @@
 Each step takes well under a millisecond, so rendering can yield often. Imported only if metrics-port is set.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 

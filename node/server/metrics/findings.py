@@ -1,7 +1,5 @@
 """Apply the rules of `node/findings` to what this node knows, without asking any other."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from ...findings.kinds import Finding, Kind

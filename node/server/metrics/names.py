@@ -3,8 +3,6 @@
 Each name is exported with the prefix `redis_`. Fields that are not listed here are not exported.
 """
 
-from __future__ import annotations
-
 GAUGES = {
     **{name: name for name in ("uptime_in_seconds", "process_id", "io_threads_active", "hz", "configured_hz")},
     **{name: name for name in ("connected_clients", "blocked_clients", "tracking_clients", "clients_in_timeout_table")},

@@ -1,7 +1,5 @@
 """Whether a node is ready: it serves its data, and a rolling restart may stop the next node."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 
@@ -61,7 +59,7 @@ def _parse_desired_replicas(spec: str) -> int:
     """Return the replicas per shard that `apply` has stored, or 0 if it does not manage the cluster."""
     try:
         return int(json.loads(spec)["replicas"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return 0
 
 

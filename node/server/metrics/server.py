@@ -4,8 +4,6 @@ The reactor serves them, because Trio tasks do not run during a busy script, and
 node killed. Connections, request sizes and durations are bounded. Protected mode applies as it does to clients.
 """
 
-from __future__ import annotations
-
 import importlib
 import logging
 import socket
@@ -72,7 +70,7 @@ class MetricsServer:
                 sock.close()
                 return
             exchange = _Exchange(self._server, sock, self._exchanges.discard)
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:  # out of file descriptors
             self._server.reactor.modify(listener.fileno(), 0)
@@ -105,7 +103,7 @@ class _Exchange(Handler):
     def on_readable(self) -> None:
         try:
             self._server.reactor.modify(self._sock.fileno(), next(self._steps))
-        except (StopIteration, OSError):
+        except StopIteration, OSError:
             self.close()
 
     def close(self) -> None:
@@ -117,7 +115,7 @@ class _Exchange(Handler):
     on_writable = on_readable
     on_fault = close
 
-    def _run(self) -> Generator[int, None, None]:
+    def _run(self) -> Generator[int]:
         import h11
 
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_MAX_BYTES)

@@ -1,7 +1,5 @@
 """CPU affinity for server_cpulist and bgsave_cpulist (Redis: setcpuaffinity.c)."""
 
-from __future__ import annotations
-
 import logging
 
 from ...config.kinds import parse_cpu_list

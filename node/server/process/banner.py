@@ -1,7 +1,5 @@
 """The startup logo (Redis: redisAsciiArt)."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@
 before them requires the C extension.
 """
 
-from __future__ import annotations
-
 import faulthandler
 
 from ...config.config import Config

@@ -5,8 +5,6 @@ no repeated operation may leave a reference cycle behind; `tests/node/server/pro
 COLLECT-GARBAGE runs a collection on demand. The collector stays on while a user's module is loaded.
 """
 
-from __future__ import annotations
-
 import gc
 from time import perf_counter_ns
 from typing import Literal

@@ -1,7 +1,5 @@
 """Send the log to standard output, `logfile` or syslog."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

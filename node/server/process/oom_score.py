@@ -3,8 +3,6 @@
 Setting it to `no` restores the original score. CONFIG SET fails if the score cannot be written.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

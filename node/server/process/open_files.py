@@ -3,8 +3,6 @@
 Some descriptors are reserved for the node's own files, listeners, children and links.
 """
 
-from __future__ import annotations
-
 import logging
 import resource
 

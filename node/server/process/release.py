@@ -1,7 +1,5 @@
 """Keep a node from importing parts of another release that was installed over its own."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 
@@ -26,5 +24,5 @@ class ReleaseCheck:
 def _read_installed_version() -> bytes | None:
     try:
         return Path(version.__file__).read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None

@@ -4,8 +4,6 @@ A supervisor overrides `daemonize`, because it would mistake the parent's exit f
 PID file or to notify are logged and otherwise ignored.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -3,8 +3,6 @@
 The title is unchanged until `enable`, so a process that only embeds a `Server`, such as a test, keeps its name.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -3,8 +3,6 @@
 The Jones polynomial, reflected in and out, with an initial value of 0 and no final XOR (Redis: crc64.c).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import anycrc

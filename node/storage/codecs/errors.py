@@ -1,7 +1,5 @@
 """Errors in reading persisted data. Malformed RDB input always raises `RdbFormatError`, never another exception."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 
 

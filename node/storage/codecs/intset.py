@@ -3,8 +3,6 @@
 A little-endian u32 width (2, 4 or 8) and u32 count are followed by distinct integers in ascending order.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from itertools import pairwise

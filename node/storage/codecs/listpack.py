@@ -4,8 +4,6 @@ A u32 total size and a u16 count (65535 if unknown) are followed by the entries 
 back-length, which can be read backwards. `decode` validates every entry as Redis does.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import Final

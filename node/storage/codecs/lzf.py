@@ -4,8 +4,6 @@ Only the C extension compresses, because searching for matches would be too slow
 written uncompressed, which every reader accepts.
 """
 
-from __future__ import annotations
-
 from ...native.binding import native
 from .errors import RdbFormatError
 

@@ -4,8 +4,6 @@ The `read_*` functions take a buffer and a position, and return a value and the 
 `NeedMoreData` if the buffer ends too early, and `RdbFormatError` for invalid data.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

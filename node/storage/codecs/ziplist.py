@@ -4,8 +4,6 @@ A u32 total size, the u32 offset of the last entry and a u16 count (65535 if unk
 0xff. Each entry has the length of the previous one, its encoding and its data.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -4,8 +4,6 @@ A u8 count (254 if unknown) is followed by the pairs and 0xff. A pair is a lengt
 size, the value and the padding. A length is one byte below 254, or 254 followed by a u32.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -4,8 +4,6 @@ It holds one contiguous range that ends at the journal's offset. All replicas sh
 connected replica still needs is dropped.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ Together with the journal's offset they are the data's position, which decides w
 primary starts each epoch with a journal entry, and a snapshot carries the epoch in an AUX field.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -7,8 +7,6 @@ backlog.
 If an entry cannot be appended, the process exits. Otherwise it would hold a write that no copy has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -5,8 +5,6 @@ report as missing the keys that were moved away. As in Valkey, each change is a 
 journal, and a snapshot carries the whole state in an AUX field.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

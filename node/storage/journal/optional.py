@@ -4,8 +4,6 @@ An unknown command would make an old replica drop the enclosing transaction, and
 therefore wrapped in a script that ignores errors. Our own nodes unwrap them instead of running the script.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 _SCRIPT: Final = b"redis.pcall(unpack(ARGV))"

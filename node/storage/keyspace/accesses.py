@@ -4,8 +4,6 @@ A key gets 32 bits of metadata on its first recorded access. The C extension sto
 in `Database.access_metadata`. Until a policy or OBJECT needs them, nothing is recorded.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from itertools import chain
 from random import Random

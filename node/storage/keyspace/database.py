@@ -5,11 +5,9 @@ it in `dirty`, fails WATCH and wakes blocked clients. Lookups never return an ex
 stored packed (see `types.packed`); packing and unpacking do not count as changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import chain, compress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
@@ -37,7 +35,6 @@ if TYPE_CHECKING:
 Value = Any
 """A string (`bytes` or `bytearray`), a `Packed` collection, or an instance of a registered value type."""
 
-Collection = TypeVar("Collection")
 
 SLOT_DICT_MAX_ENTRIES = 2048
 """A slot with more keys becomes a `Table`, so that SCAN and RANDOMKEY do bounded work."""
@@ -414,7 +411,7 @@ class Database:
 
     # Packing
 
-    def unpack_for_write(self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
+    def unpack_for_write[Collection](self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
         """Return the mutable form of a looked-up value that is not exactly of class `kind`.
 
         A packed value is replaced by its unpacked form, in O(n).

@@ -3,8 +3,6 @@
 It depends on databases, keys, values and on whether a key or field has a TTL, but not on encodings or expiry times.
 """
 
-from __future__ import annotations
-
 from ..types.base import type_of
 from ..types.digest import DIGEST_BYTES, hash_bytes, mix
 from ..types.packed import unpacked

@@ -1,7 +1,5 @@
 """The expiry policy, which follows from the node's role, its pauses and the source of the running command."""
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING, Self
 

@@ -1,7 +1,5 @@
 """The databases of a node and the state that they share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import compress, count

@@ -3,8 +3,6 @@
 It is saved and replicated with the keys. In a cluster, that is a copy of the catalog's (see `cluster.catalog`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -99,7 +97,7 @@ def decode_changes(payload: bytes) -> Changes:
             for name, value in changed.items()
         ):
             return changes
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         pass
     raise CommandError("The metadata is corrupt")
 
@@ -116,7 +114,7 @@ def from_aux(aux: Mapping[bytes, bytes]) -> dict[int, Metadata]:
     try:
         rows = msgpack.unpackb(aux[AUX_FIELD]) if AUX_FIELD in aux else ()
         return {int(index): Metadata().apply(decode_changes(payload), int(version)) for index, version, payload in rows}
-    except (ValueError, TypeError, CommandError):
+    except ValueError, TypeError, CommandError:
         raise RdbFormatError("the metadata is corrupt") from None
 
 

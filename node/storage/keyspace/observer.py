@@ -1,7 +1,5 @@
 """The interface through which keyspace events and client tracking observe all keys."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol, Self
 
 if TYPE_CHECKING:

@@ -3,8 +3,6 @@
 Large collections are sampled. Over a million keys, the estimate is within a fifth of the real use.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 
 from ...native.binding import native, overridden_in_c

@@ -1,11 +1,8 @@
 """Read-only scanning and sampling across the 16,384 slots of a database."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from random import Random
-from typing import TypeVar
 
 from pyredis_cluster.gossip.model import slots as hashing
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -14,7 +11,6 @@ from ...native.binding import overridden_in_c
 from .. import table
 from ..table import Mapping, Table, sample_keys, scan_keys
 
-Value = TypeVar("Value")
 Keys = Collection[bytes]
 
 key_slot = overridden_in_c("key_slot")(hashing.key_slot)
@@ -36,7 +32,7 @@ class AllKeys(Keys):
 
     __slots__ = ("_size", "_slots")
 
-    def __init__(self, slots: Sequence[Mapping[Value]], size: int) -> None:
+    def __init__[Value](self, slots: Sequence[Mapping[Value]], size: int) -> None:
         self._slots = slots
         self._size = size
 
@@ -59,7 +55,7 @@ def slot_flags(slots: Iterable[int]) -> bytes:
 
 
 @overridden_in_c("collect_keys")
-def _collect_keys(
+def _collect_keys[Value](
     slots: list[Mapping[Value]], slot: int, stop: int, count: int, prefix: bytes, found: list[bytes]
 ) -> tuple[int, int]:
     """Visit whole slots up to `stop`, a `Table` or `count` keys, and append the keys that start with `prefix`.
@@ -75,7 +71,7 @@ def _collect_keys(
     return slot, count
 
 
-def scan_slots(
+def scan_slots[Value](
     slots: list[Mapping[Value]], cursor: int, count: int, stop: int = SLOT_COUNT, prefix: bytes = b""
 ) -> tuple[int, list[bytes]]:
     """Return the next cursor and some keys, like `Database.scan`.
@@ -98,7 +94,7 @@ def scan_slots(
     return (slot if slot < SLOT_COUNT else 0), found
 
 
-def random_key(slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes | None:
+def random_key[Value](slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes | None:
     """Return one of the `size` keys, chosen uniformly, or None if there are none. O(slots)."""
     if not size:
         return None
@@ -110,7 +106,7 @@ def random_key(slots: Sequence[Mapping[Value]], size: int, rng: Random) -> bytes
     raise AssertionError("the database's size exceeds the number of keys in its slots")
 
 
-def sample_slots(
+def sample_slots[Value](
     slots: Sequence[Mapping[Value]], large: Collection[int], size: int, count: int, rng: Random
 ) -> list[Keys]:
     """Return about `count` of the `size` keys, nearly uniformly. O(count), unless very few slots are in use.
@@ -135,5 +131,5 @@ def sample_slots(
     return groups or [sample_keys(_all_keys(slots), count, rng)]
 
 
-def _all_keys(slots: Sequence[Mapping[Value]]) -> dict[bytes, None]:
+def _all_keys[Value](slots: Sequence[Mapping[Value]]) -> dict[bytes, None]:
     return dict.fromkeys(chain.from_iterable(filter(None, slots)))

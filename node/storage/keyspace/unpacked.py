@@ -4,8 +4,6 @@ A key is queued when a collection is stored or unpacked under it. It comes due a
 queue is long. By then the key may hold another value, or none.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 IDLE_MS: Final = 2000

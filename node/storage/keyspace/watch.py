@@ -3,8 +3,6 @@
 As in Redis, deleting a key that had already expired when it was watched does not count as a change.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

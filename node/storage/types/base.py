@@ -1,10 +1,8 @@
 """`ValueType`, its registry, and the operations that work on a value of any type."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from ...native.binding import overridden_in_c
 from ..codecs import rdb
@@ -15,8 +13,6 @@ from .list.value import SAFETY_BYTES, size_class_bytes
 from .packed import PACKED_MAX_ELEMENTS, Packed, encoding_of, kind_of, unpacked
 from .readers import PartsReader
 from .set.value import SetLimits
-
-V = TypeVar("V")
 
 Encoded = tuple[int, Iterable[bytes]]
 """An RDB type code and the value's encoding, in chunks of bounded size."""
@@ -70,7 +66,7 @@ def packing_limits(limits: Limits) -> tuple[int, ...]:
     )
 
 
-class ValueType(ABC, Generic[V]):
+class ValueType[V](ABC):
     """Everything that the server needs to know about one type of value, apart from its commands.
 
     Subclass it and apply `register`. The methods never receive a packed value.
@@ -132,10 +128,8 @@ _by_class: Final[dict[type, ValueType[Any]]] = {}
 LOADERS: Final[dict[int, Callable[[int, bytes, int, Limits], Loaded]]] = {}
 """The `ValueType.load` method for each RDB type code."""
 
-T = TypeVar("T", bound=ValueType[Any])
 
-
-def register(cls: type[T]) -> type[T]:
+def register[T: ValueType[Any]](cls: type[T]) -> type[T]:
     """Register the decorated `ValueType` subclass.
 
     Raises:

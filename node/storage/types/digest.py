@@ -1,7 +1,5 @@
 """The SHA-1 arithmetic of DEBUG DIGEST, which gives the same results as Redis's (debug.c)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import reduce
 from hashlib import sha1

@@ -1,7 +1,5 @@
 """The elements of a collection of any type, for SORT and DEBUG."""
 
-from __future__ import annotations
-
 from itertools import chain
 
 from ...protocol.errors import WrongTypeError

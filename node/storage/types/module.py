@@ -3,8 +3,6 @@
 A value is saved as its type's ID, one string and an end marker. Its module converts that string to and from an object.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ A sorted set is packed in ascending order, with its scores as integers where tho
 header of a msgpack array, followed by the members as in Redis: ascending integers of 2, 4 or 8 bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import chain
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """The payload of DUMP and RESTORE: an RDB type code, the value, a u16 RDB version and a CRC-64 of all that."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from ...native.binding import native

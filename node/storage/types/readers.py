@@ -1,7 +1,5 @@
 """Building blocks for the RDB codecs of value types."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice

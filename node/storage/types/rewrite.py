@@ -4,8 +4,6 @@ A large value is split into commands of bounded size, so that none of them stall
 commands repeats the key, so a value with a long key is written as one RESTORE instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Building blocks for estimating the memory of values. Sizes are in bytes, rounded as the allocator rounds them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from sys import getsizeof

@@ -1,7 +1,5 @@
 """Connect each client library to a cluster. A process imports only the library that it measures."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from functools import partial

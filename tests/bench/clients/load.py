@@ -1,7 +1,5 @@
 """The process that sends one workload through one client library."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator, Mapping, Sequence

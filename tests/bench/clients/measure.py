@@ -1,7 +1,5 @@
 """Let the client libraries take turns on a cluster of each server."""
 
-from __future__ import annotations
-
 import multiprocessing
 import resource
 from collections.abc import Callable, Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Write the samples of `record` as a page with an SVG chart, and fail if a resource keeps growing."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

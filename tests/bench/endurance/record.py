@@ -1,7 +1,5 @@
 """Send mixed traffic to a primary and its replica at a fixed rate, and write samples to a file as JSON lines."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

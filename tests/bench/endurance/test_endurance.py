@@ -1,7 +1,5 @@
 """The endurance traffic is valid, and the check tells a leak from a warm-up or a spike."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from xml.etree import ElementTree

@@ -4,8 +4,6 @@ Keys, words, channels, consumers and scripts keep getting new names, so whatever
 that shows. Commands are templates as in `workloads`, with the variables of `Traffic._expand`.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

@@ -3,8 +3,6 @@
 The nodes do nothing by themselves. A test decides which bytes they read and write, and when.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

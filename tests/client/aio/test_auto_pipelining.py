@@ -1,7 +1,5 @@
 """Concurrent calls share a connection, and each still gets exactly its own outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

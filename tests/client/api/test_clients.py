@@ -1,7 +1,5 @@
 """The clients against a real cluster. Each test runs with threads, Trio and asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from contextlib import suppress

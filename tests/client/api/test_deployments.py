@@ -1,7 +1,5 @@
 """Standalone servers, gateways, redis-py's connection options and tracing, with each kind of client."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

@@ -1,7 +1,5 @@
 """During a failover, an application sees only slower reads and writes."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A forked child neither uses nor disturbs its parent's connections, with any driver."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

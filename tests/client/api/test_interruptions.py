@@ -1,7 +1,5 @@
 """The blocking client stays usable and correct wherever a signal handler raises an exception."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

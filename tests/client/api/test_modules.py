@@ -1,7 +1,5 @@
 """redis-py's module namespaces return what they return on redis-py's own client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from types import SimpleNamespace

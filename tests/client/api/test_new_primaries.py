@@ -1,7 +1,5 @@
 """Cluster-wide commands reach primaries that the client has not been redirected to."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from pyredis_cluster import ClusterClient

@@ -1,7 +1,5 @@
 """Pub/sub on real clusters, with the blocking and Trio clients."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Client-side sharding: placement, and the same replies as from one server."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

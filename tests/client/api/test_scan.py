@@ -1,7 +1,5 @@
 """`scan_iter` on our nodes and on Redis. tests/simulation/test_client.py has the generated histories."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

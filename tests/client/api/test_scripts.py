@@ -1,7 +1,5 @@
 """Registered scripts run by digest, and are loaded on nodes that lack them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Slow servers, silent addresses and frozen clocks, with each kind of client."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Client-side caching, on a fake cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

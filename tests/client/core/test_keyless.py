@@ -1,7 +1,5 @@
 """Where each command without keys goes, generated from the node's command table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from typing import Any

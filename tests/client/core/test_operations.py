@@ -1,7 +1,5 @@
 """The client's operations, on a fake cluster with a simulated clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Subscribers, on a fake cluster with a simulated clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """When the client asks for the slot map again, and which nodes it asks."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The client runs a write at most once and keeps the order of the commands on a key."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 from unittest.mock import Mock

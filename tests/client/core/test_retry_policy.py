@@ -1,7 +1,5 @@
 """redis-py's `Retry`, and the retries of a standalone server's client, in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

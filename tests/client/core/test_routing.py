@@ -1,7 +1,5 @@
 """The router's choice of nodes and its handling of replies."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

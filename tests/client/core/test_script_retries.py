@@ -1,7 +1,5 @@
 """Scripts follow real redirects but never their own error text, on Redis and on our nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parsing CLUSTER SLOTS and updating the slot map."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A blocking XREAD with a relative ID is not resent once it may have blocked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

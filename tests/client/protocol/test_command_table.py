@@ -1,7 +1,5 @@
 """The static command table, checked against a real node's COMMAND reply."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

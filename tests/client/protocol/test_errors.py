@@ -1,7 +1,5 @@
 """Error replies map to exception types by their code."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.client.protocol.errors import (
     ERROR_BY_CODE,

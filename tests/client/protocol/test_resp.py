@@ -1,7 +1,5 @@
 """RESP encoding and decoding, and argument conversion."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An application process for test_processes.py: `python -m ...application SCENARIO CLIENT_KIND URL`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

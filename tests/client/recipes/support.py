@@ -1,7 +1,5 @@
 """Clients of every kind, and a scheduler that interleaves operations one effect at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable

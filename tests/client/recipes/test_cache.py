@@ -1,7 +1,5 @@
 """`Cache` loads a missing value once, and never serves one that a finished write has replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The recipes work with every client, on our nodes and on Redis."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """`cached` shares an entry between calls if and only if their arguments are the same."""
 
-from __future__ import annotations
-
 import inspect
 from copy import copy
 from datetime import UTC, date, datetime, timedelta
@@ -104,6 +102,15 @@ def test_invalidate_takes_the_same_arguments_as_a_call_of_the_method(cache: Cach
         assert method(*args, "en") != english
     assert list(inspect.signature(page.title).parameters) == ["lang"]
     assert page.title == WeakMethod(page.title)() == copy(page.title) != Page().title
+
+
+def test_annotation_may_name_a_class_that_is_not_defined_yet(cache: Cache[redis.Redis]) -> None:
+    class Tree:
+        @cached(cache, name="height", key=lambda self: "tree")
+        def height(self: Tree) -> int:
+            return 3
+
+    assert Tree().height() == 3
 
 
 def test_invalidate_rejects_a_call_that_has_lost_its_instance(cache: Cache[redis.Redis]) -> None:

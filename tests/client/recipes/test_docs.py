@@ -1,7 +1,5 @@
 """The examples in docs/guides/recipes.md run in order, as one program, and print the documented output."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rate limiters agree with models that recompute each decision from the history of allowed hits."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from fractions import Fraction

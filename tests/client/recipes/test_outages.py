@@ -1,7 +1,5 @@
 """In an outage, the recipes follow `on_outage` after their timeout. Overload and mistakes never fail open."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

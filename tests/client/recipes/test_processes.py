@@ -1,7 +1,5 @@
 """The recipes' guarantees hold between processes, and through crashes, resharding and failovers."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

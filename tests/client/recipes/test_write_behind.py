@@ -1,7 +1,5 @@
 """`WriteBehindCache` delivers each key's latest value, whatever happens to the workers."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from typing import Any

@@ -1,7 +1,5 @@
 """Sample application code that `make check` type-checks with mypy."""
 
-from __future__ import annotations
-
 import pickle
 from typing import assert_type
 

@@ -1,7 +1,5 @@
 """The blocking connection to one node."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Client options."""
 
-from __future__ import annotations
-
 import inspect
 import ssl
 from asyncio.proactor_events import BaseProactorEventLoop

@@ -1,7 +1,5 @@
 """Two TlsSockets on a socket pair deliver all data, however it is fragmented."""
 
-from __future__ import annotations
-
 import random
 import select
 import socket

@@ -1,7 +1,5 @@
 """Parsing ACL files, applying them and comparing nodes."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.admin.acl import describe_differences, plan_changes, read_users, user_lines
 from pyredis_cluster.errors import OperatorError

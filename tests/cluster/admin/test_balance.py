@@ -1,7 +1,5 @@
 """Planning moves that even out a load."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

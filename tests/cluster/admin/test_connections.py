@@ -1,7 +1,5 @@
 """Administrative connections to one node."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Preparing a node that joins a cluster."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.libraries import copy_functions

@@ -1,7 +1,5 @@
 """Placement of shards across zones and hosts."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster import testing
 from pyredis_cluster.admin.connections import Access

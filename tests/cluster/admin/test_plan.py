@@ -1,7 +1,5 @@
 """Planning layouts, rebalances and reshards."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """`create` reports what the Persistence table of docs/guides/consistency.md promises."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.admin.survival import predict_losses
 

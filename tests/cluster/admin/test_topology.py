@@ -1,7 +1,5 @@
 """Parsing CLUSTER NODES, resolving slot owners and finding nodes by name."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.admin.connections import Access, AdminConnection
 from pyredis_cluster.admin.plan import Address

@@ -1,7 +1,5 @@
 """`apply` on real processes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

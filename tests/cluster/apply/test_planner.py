@@ -1,7 +1,5 @@
 """The planner on random clusters, with each step's own prediction in place of the nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Which errors of a node `apply` takes as final."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.apply.store import _explaining_rejection
 from pyredis_cluster.errors import NodeRefused, PlanError

@@ -1,7 +1,5 @@
 """`apply` on whole nodes in virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Wrong addresses, stale files and wrong units, on whole nodes in virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

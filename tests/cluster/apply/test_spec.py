@@ -1,7 +1,5 @@
 """Reading cluster.toml."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

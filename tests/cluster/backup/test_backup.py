@@ -1,7 +1,5 @@
 """Backups are consistent, are verified by checksum, and restore into a cluster with other shards."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`check --data` finds every kind of difference between a replica and its primary, and nothing else."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

@@ -1,7 +1,5 @@
 """Backups in S3, against SeaweedFS."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A backup leaves its directory as the operator has set it up, and never displaces the last good one."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import sys

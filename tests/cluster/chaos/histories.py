@@ -1,7 +1,5 @@
 """Hand-written histories for the tests of the checkers."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

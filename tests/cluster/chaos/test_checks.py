@@ -1,7 +1,5 @@
 """Each check catches its class of violation, and accepts what the contract permits."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The linearizability checker against brute force, and the reduction of violations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import combinations, permutations

@@ -1,7 +1,5 @@
 """The bookkeeping of `chaos`: hash tags, outage gaps and quantiles."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.chaos.outage import longest_gap_ms, quantiles
 from pyredis_cluster.chaos.workloads import UniqueWrites, find_tags

@@ -1,7 +1,5 @@
 """The fault schedule is reproducible, complete and inside the cluster's contract."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

@@ -1,7 +1,5 @@
 """`rebalance --by` and `scale` on real nodes."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """`call` and `open` cover the whole cluster, in any database, and take URLs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

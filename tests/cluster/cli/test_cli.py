@@ -1,7 +1,5 @@
 """The CLI's messages and exit codes, and a real cluster from `create` to `destroy`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

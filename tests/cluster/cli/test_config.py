@@ -1,7 +1,5 @@
 """The commands that change, check and back up a cluster's catalog."""
 
-from __future__ import annotations
-
 import json
 import re
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """`create HOST:PORT ...` is idempotent, as compose files and Kubernetes jobs require."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

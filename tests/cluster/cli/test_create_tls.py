@@ -1,7 +1,5 @@
 """`create --tls`, after which all commands find the certificates automatically."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`events` explains a failover."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The tools under faults: too little memory for an index, a lost seed, a wrong clock and rejected writes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """A local cluster is not tied to its path, and a node is not identified by its port."""
 
-from __future__ import annotations
-
 import errno
 import json
 import re

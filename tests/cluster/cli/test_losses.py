@@ -1,7 +1,5 @@
 """Commands that give up keys say so first."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import time

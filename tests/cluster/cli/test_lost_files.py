@@ -1,7 +1,5 @@
 """Removing a local node keeps its files, and a node that has lost its files is not taken for the cluster."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reports of hot keys and of the memory that a reshard moves, on real nodes."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

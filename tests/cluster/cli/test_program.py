@@ -1,7 +1,5 @@
 """The CLI as a subprocess: Ctrl-C, ASCII terminals and concurrent runs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

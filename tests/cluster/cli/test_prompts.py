@@ -1,7 +1,5 @@
 """In a terminal, `reshard` asks for its missing options."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

@@ -1,7 +1,5 @@
 """The options of `create`, and the commands that messages suggest, which are run as they are printed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """Saving and loading the state of an unfinished reshard."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`create --standalone`, and the errors that a new user meets first."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """`stop`, `start` and `restart` never kill a node that has not saved its data, or lose track of one."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import socket

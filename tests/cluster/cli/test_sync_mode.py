@@ -1,7 +1,5 @@
 """The operator's commands on a cluster with `cluster-durability sync`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Every registered value type and every module command works in the tools, including those of a third party."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The CLI against redis-server 7, which has no atomic migration, so slots move key by key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A cluster of one primary, one replica and a witness."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -64,7 +62,7 @@ def test_a_witness_votes_and_does_nothing_else(cluster: LaunchedCluster, links: 
     def takes_writes() -> bool:
         try:
             return bool(replica.call("SET", "key", 1) == b"OK")
-        except (NodeRefused, ClientError):
+        except NodeRefused, ClientError:
             return False
 
     wait_until(takes_writes, "the replica was elected by itself and the witness")

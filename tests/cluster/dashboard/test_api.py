@@ -1,7 +1,5 @@
 """The dashboard's API against a real cluster: its data, its actions and who may use them."""
 
-from __future__ import annotations
-
 import select
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The rates and the bound of the dashboard's history."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """No visitor or user can exhaust a limit of the dashboard that others depend on."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

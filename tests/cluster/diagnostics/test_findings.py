@@ -1,7 +1,5 @@
 """`check` and the nodes' own metrics report the same findings."""
 
-from __future__ import annotations
-
 import re
 import urllib.request
 from collections.abc import Sequence

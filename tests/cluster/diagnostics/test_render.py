@@ -1,7 +1,5 @@
 """Rendering the status table, slot map, findings and sizes."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """`EmbeddedServer` with real processes: sharing, lifetime, crashes, paths, settings and damage."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import shutil

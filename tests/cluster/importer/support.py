@@ -1,7 +1,5 @@
 """Run the importer against real Redis servers, and compare data without using `diff`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

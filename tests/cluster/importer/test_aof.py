@@ -1,7 +1,5 @@
 """`import` replays AOF directories up to a time."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """CLUSTER IMPORTBATCH applies a batch at most once, and only together with its checkpoint."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """`import` without --follow, `diff`, and the way back to Redis."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The examples of docs/guides/importing.md."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Imports from a Redis 8 cluster while nodes on either side fail or slots move."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`import --follow` and `--cutover` from a standalone Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The tools reach nodes by their announced host names where their IP addresses are private."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

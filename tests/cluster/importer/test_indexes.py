@@ -1,7 +1,5 @@
 """`import` recreates search indexes, and converts Redis's vector sets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Generated writes whose results depend on iteration order, ties or rounding are imported as the source has them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from random import Random

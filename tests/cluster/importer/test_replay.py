@@ -1,7 +1,5 @@
 """Replay of databases that the target lacks, of module commands, and of commands with an uncertain result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tools read newer RDB versions than nodes do. Such files are built by hand, not by a server."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from io import BytesIO

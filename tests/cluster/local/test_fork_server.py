@@ -1,7 +1,5 @@
 """Nodes started by the fork server behave like spawned ones, and exit when they should."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Managing local processes and clusters. A failed start leaves nothing running."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,14 +1,21 @@
 """Checking and claiming ports for local nodes."""
 
-from __future__ import annotations
-
 import socket
+import subprocess
+import sys
 
 import pytest
 from pyredis_cluster.errors import LaunchError
-from pyredis_cluster.local.ports import BUS_PORT_OFFSET, PORT_MAX, PortClaims, PortTaken, require_free_ports
+from pyredis_cluster.local.ports import (
+    BUS_PORT_OFFSET,
+    PORT_MAX,
+    PORT_RANGE_VARIABLE,
+    PortClaims,
+    PortTaken,
+    require_free_ports,
+)
 
-from tests.support.processes import free_port
+from tests.support.processes import free_port, free_ports
 
 HOST = "127.0.0.1"
 
@@ -62,3 +69,18 @@ def test_chosen_ports_are_consecutive_free_and_claimed() -> None:
             require_free_ports(HOST, port)
             with pytest.raises(PortTaken):
                 others.claim([port])
+
+
+@pytest.mark.system
+def test_child_process_chooses_in_the_given_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = free_ports(3)
+    monkeypatch.setenv(PORT_RANGE_VARIABLE, f"{first}-{first + 2}")
+    program = f"from pyredis_cluster.local.ports import PortClaims; print(PortClaims('{HOST}').choose(3))"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == f"{range(first, first + 3)}\n"
+
+
+@pytest.mark.parametrize("text", ["20000", "20000-20001", "20400-20000", "a-b"])
+def test_unusable_range_is_rejected(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    monkeypatch.setenv(PORT_RANGE_VARIABLE, text)
+    with PortClaims(HOST) as claims, pytest.raises(LaunchError, match=f"'{text}': expected FIRST-LAST"):
+        claims.choose(3)

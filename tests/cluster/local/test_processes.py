@@ -1,7 +1,5 @@
 """What a detached process inherits."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """After the planned repairs, every slot is closed and has one owner with all of its keys."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT

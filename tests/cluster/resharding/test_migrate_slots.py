@@ -1,7 +1,5 @@
 """The atomic migration commands and their replies in RESP2 and RESP3."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.errors import NodeRefused

@@ -1,7 +1,5 @@
 """The resharder reaches its goals despite failures, or reports why it cannot."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Operator commands must not lose the keys that an interrupted SETSLOT migration left on its target."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from pathlib import Path
 

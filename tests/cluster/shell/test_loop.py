@@ -1,7 +1,5 @@
 """The shell's prompt, help, hints, completion and Ctrl-C handling."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

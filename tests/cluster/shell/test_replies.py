@@ -1,7 +1,5 @@
 """Replies are parsed and formatted as in redis-cli."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 

@@ -1,7 +1,5 @@
 """A shell session across redirects, transactions and node failures."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """`set_time` and `elapse` in each topology."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 

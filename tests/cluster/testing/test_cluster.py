@@ -1,7 +1,5 @@
 """The faults of `pyredis_cluster.testing`, as a redis-py client sees them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

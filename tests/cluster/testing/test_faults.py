@@ -1,7 +1,5 @@
 """Each fault by itself, as a client sees it that never retries. All topologies must show the same."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

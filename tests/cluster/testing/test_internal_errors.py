@@ -1,7 +1,5 @@
 """An internal error shows in INFO, the metrics and `check`, and fails the test during which it happens."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The fixtures, in separate pytest runs with and without xdist."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Test clusters and servers with TLS, a password and ACL users."""
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Iterator
 from pathlib import Path

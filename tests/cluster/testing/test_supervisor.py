@@ -1,7 +1,5 @@
 """Calls from a test to the process that runs its nodes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The sweep: what it finds, what it lets pass, and how it repeats a test under pytest."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

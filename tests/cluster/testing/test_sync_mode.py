@@ -1,7 +1,5 @@
 """`LocalCluster(durability="sync")`, and sync mode together with the gateway, ACL, eviction, WAIT and scripts."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

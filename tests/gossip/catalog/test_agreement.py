@@ -3,8 +3,6 @@
 An adversary delivers each vote, each fetch and each piece of news about the members, so bare majorities are common.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

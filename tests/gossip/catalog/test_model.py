@@ -1,7 +1,5 @@
 """Spin finds no version with two contents in the model of the catalog, and finds one without any of its guards."""
 
-from __future__ import annotations
-
 from itertools import combinations_with_replacement
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Failure detection: kinds of evidence, majorities and stalls of the local node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

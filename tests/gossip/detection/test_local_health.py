@@ -1,7 +1,5 @@
 """The Lifeguard extensions: local health, independent observers and the buddy system."""
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip.detection.detector import HEALTH_PENALTY_MAX
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import NEVER

@@ -1,7 +1,5 @@
 """Elections and manual failovers: eligibility, votes and their persistence."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.failover.manual import CATCH_UP_LAG_BYTES, CATCH_UP_MS, MANUAL_PAUSE_MS, THROTTLE_PAUSE_MS

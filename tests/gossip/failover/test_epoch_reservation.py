@@ -1,7 +1,5 @@
 """Reserved epochs and elections exclude each other."""
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.effects import EpochReserved, Persist, Send
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind

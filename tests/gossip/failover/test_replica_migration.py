@@ -1,7 +1,5 @@
 """Replica migration to orphaned primaries."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Role changes after slots have changed owner, and the validity of a replica's data."""
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.deltas import record_rumor

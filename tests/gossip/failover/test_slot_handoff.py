@@ -1,7 +1,5 @@
 """At most one side of a handoff serves the slots, whichever messages are lost."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.membership.join import URGENT_SYNC_INTERVAL_MS

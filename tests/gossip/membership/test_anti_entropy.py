@@ -1,7 +1,5 @@
 """One exchange makes two members agree, and non-members learn nothing."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import msgpack

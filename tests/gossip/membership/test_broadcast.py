@@ -1,7 +1,5 @@
 """Rate limiting, batching and retransmission of rumors."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 

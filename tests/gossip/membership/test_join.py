@@ -1,7 +1,5 @@
 """A MEET must not merge two clusters that have the same slots."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model.config import MEET_TIMEOUT_MIN_MS, ClusterConfig

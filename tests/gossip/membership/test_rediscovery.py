@@ -1,7 +1,5 @@
 """Clusters whose IP addresses change, in virtual time."""
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from dataclasses import replace

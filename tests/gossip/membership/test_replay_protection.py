@@ -1,7 +1,5 @@
 """Replays have no effect, one challenge verifies a process, and replies do not amplify traffic."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """A delta applies to any recent version of a large record. Other nodes fall back to a sync."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

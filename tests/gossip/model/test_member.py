@@ -1,7 +1,5 @@
 """The ordering of member records."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """The cached views of the members."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

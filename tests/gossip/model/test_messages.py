@@ -1,7 +1,5 @@
 """Datagrams round-trip, and invalid ones are dropped with a reason."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgpack

@@ -1,7 +1,5 @@
 """nodes.conf and CLUSTER NODES use Redis's format, and nodes.conf round-trips."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The slot map depends on the members' records, but not on their order of arrival."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model import slot_set

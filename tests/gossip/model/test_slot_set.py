@@ -1,7 +1,5 @@
 """The ranges and the wire encoding of slot sets."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

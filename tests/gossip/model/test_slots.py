@@ -1,7 +1,5 @@
 """CRC16, hash tags and slot ranges match the specification."""
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Bus statistics: round-trip times, election outcomes and failover timelines."""
 
-from __future__ import annotations
-
 from pyredis_cluster.gossip.model.effects import BecomePrimary
 from pyredis_cluster.gossip.model.member import NEVER
 from pyredis_cluster.gossip.model.messages import Kind

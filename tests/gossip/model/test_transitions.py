@@ -1,7 +1,5 @@
 """Tables of legal state transitions."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip.model.transitions import Transitions
 

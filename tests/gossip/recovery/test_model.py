@@ -1,7 +1,5 @@
 """Spin finds no lost write and no deadlock in the model of the recovery rule, and one of them without any guard."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

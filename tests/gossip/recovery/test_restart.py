@@ -1,7 +1,5 @@
 """A restarted primary must not serve, or allow a full sync, while a replica may have more data."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.gossip.model.effects import EpochStarted
 from pyredis_cluster.gossip.model.messages import PING_PADDING, Keyring, Kind, decode, encode

@@ -1,7 +1,5 @@
 """Properties of the rule that chooses among a shard's copies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from hypothesis import given

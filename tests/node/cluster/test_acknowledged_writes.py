@@ -1,7 +1,5 @@
 """Shutdowns, restarts and slow commands lose no acknowledged write."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import time

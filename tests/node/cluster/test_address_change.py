@@ -1,7 +1,5 @@
 """Real nodes that restart on other loopback addresses find each other by hostname."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The bus's sockets and nodes.conf on disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

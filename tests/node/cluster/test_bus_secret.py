@@ -1,7 +1,5 @@
 """What the cluster secret keeps out, and what a node does without one, on whole nodes in virtual time."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The bus withstands floods, hostile connections and amplification, and its secret can be rotated."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import socket

@@ -1,7 +1,5 @@
 """The catalog on whole nodes. Random seeds also change it under all faults."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import nullcontext, suppress
 from dataclasses import replace

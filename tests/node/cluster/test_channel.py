@@ -1,7 +1,5 @@
 """The handshake of the bus's TCP connections and the catalog's channel, against an attacker on the path."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

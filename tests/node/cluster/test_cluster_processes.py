@@ -1,7 +1,5 @@
 """The bus between whole nodes: joining, failover, manual failover, secrets, and restarts from nodes.conf."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Several databases in a cluster (`cluster-databases`), and CLUSTERSCAN, between real processes."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The bounds of a node's event log."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.cluster.event_log import EVENTS_MAX, TEXT_MAX, EventLog
 
 

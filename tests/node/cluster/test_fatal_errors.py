@@ -1,7 +1,5 @@
 """A bug in the cluster core or in an effect stops the node. A senseless datagram never does."""
 
-from __future__ import annotations
-
 import socket
 import time
 from contextlib import suppress

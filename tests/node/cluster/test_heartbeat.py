@@ -1,7 +1,5 @@
 """The heartbeat of a node whose event loop is blocked."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import time

@@ -1,7 +1,5 @@
 """Nodes choose the right copy of a shard after faults of their disks and modules."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

@@ -1,7 +1,5 @@
 """The redirects and CLUSTER replies of an in-process node match Redis's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`cluster-durability sync`: nothing uncommitted is visible, and nothing acknowledged is lost."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A copy is set aside if the one that replaces it lacks some of its writes, however the two came about."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

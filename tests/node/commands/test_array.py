@@ -1,7 +1,5 @@
 """The bounds on arrays' time and memory, and corrupt payloads. tests/interop/test_arrays.py checks the replies."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """GETBIT, SETBIT, BITCOUNT, BITPOS, BITOP and BITFIELD."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """COMMAND's replies: argument trees from syntax lines, ACL categories and legacy key ranges."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

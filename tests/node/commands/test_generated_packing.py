@@ -1,7 +1,5 @@
 """Random collection commands have the same effects whether their values are kept packed or unpacked."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 from types import SimpleNamespace

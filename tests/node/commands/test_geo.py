@@ -1,7 +1,5 @@
 """Geospatial commands: scores and distances match Redis's digit for digit, and searches are exact."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

@@ -1,7 +1,5 @@
 """HyperLogLog: accuracy, byte compatibility with Redis and invalid values."""
 
-from __future__ import annotations
-
 from hashlib import sha1
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """List commands: replies, errors, propagation and the order in which blocked clients are served."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Every command in the table behaves the same on packed and unpacked collections."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 from typing import TYPE_CHECKING

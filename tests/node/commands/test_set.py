@@ -1,7 +1,5 @@
 """Set commands: replies, errors and propagation. Set operations are checked against Python's sets."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

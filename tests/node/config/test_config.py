@@ -1,7 +1,5 @@
 """Config files, command-line options, and CONFIG GET, SET and REWRITE."""
 
-from __future__ import annotations
-
 import io
 import os
 import sys

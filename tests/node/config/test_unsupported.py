@@ -1,7 +1,5 @@
 """Unsupported directives are rejected if ignoring them is unsafe, and logged otherwise."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Bytes that system calls or encoders reject are bad input, and never an internal error."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.processes import Processes, wait_until

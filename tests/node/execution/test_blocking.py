@@ -1,7 +1,5 @@
 """Blocked clients under a manual clock: ordering, deadlines, unblocking and pauses."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The logarithmic latency histogram."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from pyredis_cluster.node.execution.histogram import (

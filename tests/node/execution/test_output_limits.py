@@ -1,7 +1,5 @@
 """A reply stops growing at the client's output limit, and that never cuts a write short."""
 
-from __future__ import annotations
-
 import socket
 import tracemalloc
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Pauses for different purposes combine, and each ends independently."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.execution.pausing import PausePurpose, Pauses
 
 CLIENT, FAILOVER = PausePurpose.CLIENT, PausePurpose.FAILOVER

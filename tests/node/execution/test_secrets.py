@@ -1,7 +1,5 @@
 """No password reaches MONITOR, the command logs or ACL LOG, however its command is mistyped or wrapped."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The rules as pure functions, and the files that list the kinds."""
 
-from __future__ import annotations
-
 import re
 import runpy
 from itertools import product

@@ -1,7 +1,5 @@
 """`used_memory` grows and shrinks with the data set."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The data clock of `debug-clock-file`, in one node and across restarts, failovers and migrations."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Unexpected exceptions are contained, counted, logged with their traceback, and rate-limited."""
 
-from __future__ import annotations
-
 import logging
 import socket
 

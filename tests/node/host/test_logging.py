@@ -1,7 +1,5 @@
 """Log format, levels and destinations."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """A module that uses every part of the API, and misbehaves on request."""
 
-from __future__ import annotations
-
 import random
 import sys
 from dataclasses import dataclass

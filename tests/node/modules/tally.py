@@ -1,7 +1,5 @@
 """A module that uses all of the cluster-wide API. A tally sums the field `n` of the hashes with a prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from pyredis_cluster.modules import OK, CommandError, Context, Database, Module, NativeMemory, NotReadyError, Observer

@@ -1,7 +1,5 @@
 """Metadata, observers, background tasks and fan-out, on real nodes."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

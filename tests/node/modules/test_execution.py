@@ -1,7 +1,5 @@
 """Module commands are atomic, respect the caller's permissions, and leave replicas identical."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from random import Random

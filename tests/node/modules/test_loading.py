@@ -1,7 +1,5 @@
 """Loading and unloading modules, and their directives."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

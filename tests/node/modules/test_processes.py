@@ -1,7 +1,5 @@
 """Modules in real nodes: through the gateway, across migrations and restarts, and where one is missing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

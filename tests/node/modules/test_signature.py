@@ -1,7 +1,5 @@
 """A function's signature determines its command's arity, parsing, keys and documentation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 

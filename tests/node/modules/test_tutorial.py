@@ -1,7 +1,5 @@
 """The modules and redis-cli sessions in the guides give the documented replies."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -3,8 +3,6 @@
 The counts are deterministic on any machine. As for a node, the environment selects the C extension or pure Python.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import sys

@@ -1,7 +1,5 @@
 """Helpers to run the pure Python implementation in a process that has the C extension loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec, module_from_spec

@@ -1,7 +1,5 @@
 """The allocator and defragmentation preserve data. Each scenario runs in a new process with the allocator installed."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A damaged batch with a valid checksum is rejected whole or replicated exactly. `make sanitize` runs this too."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A node falls back to pure Python if the C extension cannot be loaded, and refuses to start if it cannot be bound."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

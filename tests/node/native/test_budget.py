@@ -3,8 +3,6 @@
 A change that adds work, with or without the C extension, fails here with a list of the functions called.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
@@ -21,7 +19,7 @@ from tests.support.requirements import ROOT
 
 COUNTER = [sys.executable, "-m", "tests.node.native.budget"]
 TIMEOUT_S = 400.0
-COUNTED_ON = (3, 11)
+COUNTED_ON = (3, 14)
 """Instruction counts differ between CPython versions."""
 
 MODES = ("python", pytest.param("c", marks=pytest.mark.c_extension))
@@ -32,7 +30,7 @@ SLACK = 0.1
 pytestmark = [
     pytest.mark.system,
     pytest.mark.skipif(
-        sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.11"
+        sys.version_info[:2] != COUNTED_ON or sys.implementation.name != "cpython", reason="needs CPython 3.14"
     ),
 ]
 

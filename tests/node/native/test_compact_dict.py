@@ -1,7 +1,5 @@
 """CompactDict behaves like a dict for every kind of value, and releases its references."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The C extension and pure Python behave the same, call by call and over whole sessions."""
 
-from __future__ import annotations
-
 import gc
 import re
 import socket

@@ -1,7 +1,5 @@
 """The C and Python versions of the bitmap, geo, HyperLogLog, scan and decimal loops give the same results."""
 
-from __future__ import annotations
-
 from math import inf
 from random import Random
 

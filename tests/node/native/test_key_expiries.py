@@ -1,7 +1,5 @@
 """The expiry times that the C extension stores with a database's keys."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections import Counter
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The C fast paths of cjson, cmsgpack and bit give the same results and errors as the code that they override."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Keyspace notifications and published messages are the same in C and in Python, and do not leak."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import sys

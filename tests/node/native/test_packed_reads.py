@@ -1,7 +1,5 @@
 """Reading a packed collection in place gives the same results as unpacking it."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

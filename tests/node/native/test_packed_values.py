@@ -1,7 +1,5 @@
 """Small collections are the same whether C edits them in packed form or Python unpacks them."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

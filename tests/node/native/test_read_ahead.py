@@ -1,7 +1,5 @@
 """The reactor reads from many clients before it runs their commands. Each client must see what it would see alone."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress

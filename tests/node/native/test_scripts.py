@@ -1,7 +1,5 @@
 """Scripts behave the same whether their calls go through the C extension or through lupa."""
 
-from __future__ import annotations
-
 import gc
 import re
 import sys

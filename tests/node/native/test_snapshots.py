@@ -1,7 +1,5 @@
 """C and Python write and read the same snapshots, and a forked snapshot process copies almost no memory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Stream blocks, IDs and replies are the same in C and in Python, and both reject invalid blocks."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Fair limits, in virtual time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 

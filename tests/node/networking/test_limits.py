@@ -1,7 +1,5 @@
 """Misbehaving clients (not reading, flooding, idling, disconnecting) are contained while others are served."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import struct

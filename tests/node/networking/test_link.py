@@ -1,7 +1,5 @@
 """Links and the tasks that await them, in virtual time."""
 
-from __future__ import annotations
-
 import gc
 import socket
 import weakref

@@ -1,7 +1,5 @@
 """Listening and accepting: bind addresses, maxclients and file descriptor limits."""
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

@@ -1,7 +1,5 @@
 """Outgoing connections to other nodes: connecting, failing and timing out under a manual clock."""
 
-from __future__ import annotations
-
 import fcntl
 import resource
 import socket

@@ -1,7 +1,5 @@
 """The reactor on real sockets: pipelines, fragments, garbage, blocked clients and fairness."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """A client that has never logged in has a small budget, on every port and in every waiting state."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl
@@ -256,6 +254,6 @@ def _is_reset(sock: socket.socket, data: bytes = b"\n") -> bool:
     """Find out by sending, because a client that does not read never gets to the end of its input."""
     try:
         sock.sendall(data)
-    except (ConnectionError, ssl.SSLError):
+    except ConnectionError, ssl.SSLError:
         return True
     return False

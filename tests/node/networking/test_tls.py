@@ -1,7 +1,5 @@
 """The TLS port behaves like the plaintext one, and broken or slow clients cannot affect others."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import subprocess

@@ -1,7 +1,5 @@
 """A certificate for another name gets no password from a client, a tool or a node."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Servers and tools pick up renewed certificates, and survive every step of the renewal."""
 
-from __future__ import annotations
-
 import shutil
 import ssl
 import time

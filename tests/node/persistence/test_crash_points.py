@@ -1,7 +1,5 @@
 """Crash a node before each file system call in turn, and check that acknowledged writes survive."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Which of its files a node loads, and that only one process owns them."""
 
-from __future__ import annotations
-
 import os
 from random import Random
 

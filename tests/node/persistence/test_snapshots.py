@@ -1,7 +1,5 @@
 """SAVE, BGSAVE, loading at startup, save points and disk failures."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

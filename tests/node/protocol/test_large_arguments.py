@@ -1,7 +1,5 @@
 """The C and Python connections handle large arguments identically, wherever the stream is split."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext, suppress
 from itertools import pairwise
 from random import Random

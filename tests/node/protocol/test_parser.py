@@ -1,7 +1,5 @@
 """The request parser: agreement between parsers, independence of fragmentation, and limits."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Splitting and quoting of config lines and inline commands."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

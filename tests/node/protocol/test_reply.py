@@ -1,7 +1,5 @@
 """The formatting of doubles, which clients and Redis's own tests depend on."""
 
-from __future__ import annotations
-
 from math import inf, nan
 
 import pytest

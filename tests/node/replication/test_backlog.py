@@ -1,7 +1,5 @@
 """The backlog holds the end of the stream, bounded by its size and by what replicas need."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.node.storage.journal.backlog import BLOCK_MAX_BYTES, SIZE_MIN_BYTES, Backlog

@@ -1,7 +1,5 @@
 """The FAILOVER command, against a scripted replica."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Replication under faults: processes killed or frozen during a sync, and truncated or corrupted streams."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

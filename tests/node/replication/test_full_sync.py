@@ -1,7 +1,5 @@
 """A full sync that its replica abandons does not hold up the next one."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Which PSYNC requests match a node's replication IDs."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.replication.identity import ID_LENGTH, NO_ID, Identity
 
 

@@ -1,7 +1,5 @@
 """Which replicas have later data than a primary."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.node.replication.lineage import (
     BRANCHES_MAX,

@@ -1,7 +1,5 @@
 """The primary's side of replication, without sockets: partial syncs, slow replicas and timeouts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Replication roles, and the PSYNC position across restarts and promotions."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

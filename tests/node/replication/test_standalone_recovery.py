@@ -1,7 +1,5 @@
 """A primary that restarts with less data than a replica overwrites it only if no Sentinel is watching."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

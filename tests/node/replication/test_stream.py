@@ -1,7 +1,5 @@
 """A replica applies transactions atomically, wherever the stream is split or the link is lost."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import Counter

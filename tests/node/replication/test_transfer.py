@@ -1,7 +1,5 @@
 """A full sync loads completely or fails, and the served data does not change meanwhile."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 The functions are found by walking the sandbox, so a new function or alias is covered without a new test.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 import tracemalloc

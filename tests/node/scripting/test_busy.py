@@ -1,7 +1,5 @@
 """A script that exceeds busy-reply-threshold: other clients get BUSY and can kill it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from threading import Thread

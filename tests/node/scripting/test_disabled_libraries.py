@@ -1,7 +1,5 @@
 """A saved library that fails to load is disabled and reported. Its source is kept, and the data is served."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

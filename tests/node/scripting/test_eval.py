@@ -1,7 +1,5 @@
 """EVAL and SCRIPT: the effects of a script's commands, and the script cache."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Function libraries load atomically and are part of the dataset."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

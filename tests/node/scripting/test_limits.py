@@ -1,7 +1,5 @@
 """The node survives scripts that run too long, use too much memory or recurse too deeply."""
 
-from __future__ import annotations
-
 import socket
 import tracemalloc
 from typing import Any

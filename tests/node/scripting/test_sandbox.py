@@ -3,8 +3,6 @@
 Each line of escapes.lua is one attempt, and returns `escaped` if it succeeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Simulated servers and Sentinels with a client that keeps writing, and what the tests do to them."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A monitored replica keeps later data when its primary restarts with less, and what that rule does not cover."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import deepcopy
 

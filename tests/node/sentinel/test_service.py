@@ -1,7 +1,5 @@
 """One Sentinel process: its file, its commands and its scripts."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from pathlib import Path

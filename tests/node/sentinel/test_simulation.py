@@ -1,7 +1,5 @@
 """Sentinel's guarantees on simulated nodes. The simulation itself checks the votes and the leaders of every epoch."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from functools import partial
 from itertools import accumulate, product

@@ -1,7 +1,5 @@
 """No command runs once a node has decided to exit."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from contextlib import ExitStack, suppress

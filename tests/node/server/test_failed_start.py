@@ -1,7 +1,5 @@
 """What a node leaves in its directory if it cannot start."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

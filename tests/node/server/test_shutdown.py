@@ -1,7 +1,5 @@
 """SHUTDOWN waits for replicas, within shutdown-timeout, and can be aborted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Numbers that a client has chosen so that their hashes collide cost no more than any others."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from time import thread_time

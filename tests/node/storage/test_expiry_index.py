@@ -1,7 +1,5 @@
 """The expiry index, checked against a dict of expiry times."""
 
-from __future__ import annotations
-
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule

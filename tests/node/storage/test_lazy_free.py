@@ -1,7 +1,5 @@
 """Lazy freeing releases large values in bounded steps and ignores small ones."""
 
-from __future__ import annotations
-
 from time import thread_time
 from typing import Any
 

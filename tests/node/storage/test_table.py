@@ -1,7 +1,5 @@
 """Tables behave like dicts, and a scan returns every key that is present throughout."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

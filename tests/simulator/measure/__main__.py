@@ -5,8 +5,6 @@ They are the same on every machine. In that file, "storms" are the results of `m
 `simultaneous_pauses`, and "deaf" those of `inbound_loss`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from argparse import ArgumentParser

@@ -3,8 +3,6 @@
 Each one uses fixed seeds and only reads the cores' state. Times are virtual milliseconds, sampled every RESOLUTION_MS.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

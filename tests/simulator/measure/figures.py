@@ -1,7 +1,5 @@
 """Render measurement results as Markdown tables and as an SVG plot that supports dark mode."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import log10

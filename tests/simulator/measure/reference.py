@@ -3,8 +3,6 @@
 They ignore packet loss and scheduling delays, so a comparison with them favors those systems.
 """
 
-from __future__ import annotations
-
 from math import ceil, log, log10
 
 from ..prng import Prng

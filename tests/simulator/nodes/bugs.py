@@ -1,7 +1,5 @@
 """Deliberate bugs, which show that random seeds can fail. Several were real."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

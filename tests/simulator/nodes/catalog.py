@@ -1,7 +1,5 @@
 """Changes of the catalog, and what their replies promise."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """What must hold once the faults have stopped. Each `find_` function describes a problem, or returns None."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

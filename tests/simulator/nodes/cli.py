@@ -1,7 +1,5 @@
 """Run whole nodes under random faults in virtual time. Exits with 1 if a seed fails, except by a known fault."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """Filters for `Network.filter_datagrams`, which know the messages of the cluster bus."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Change the product's functions after their modules have been imported."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Safety rules that are checked at every step, because their breach need not cause a wrong reply."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

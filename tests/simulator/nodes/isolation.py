@@ -1,7 +1,5 @@
 """Give each run a forked process, so that it starts from the same state and leaves nothing behind."""
 
-from __future__ import annotations
-
 import faulthandler
 import gc
 import multiprocessing

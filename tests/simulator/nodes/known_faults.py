@@ -5,8 +5,6 @@ know nothing of this list: such a run still ends with its violation. Each entry 
 tests/simulation/test_known_faults.py that is expected to fail. Once it passes, delete the entry and keep the script.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """All clients of a run: those of `pyredis-cluster verify` with their workloads, the sessions and the swarm."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace

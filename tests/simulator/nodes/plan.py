@@ -1,7 +1,5 @@
 """The schedule of a seed: episodes of overlapping faults."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from itertools import count

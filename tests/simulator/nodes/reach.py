@@ -1,7 +1,5 @@
 """What a run has reached: the commands that had an effect on a primary, and the rare paths that the load aims at."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

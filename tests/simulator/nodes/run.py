@@ -1,7 +1,5 @@
 """One run: deploy, and then for each episode inject its faults, wait for recovery and check everything."""
 
-from __future__ import annotations
-
 import hashlib
 import traceback
 from collections import Counter

@@ -1,7 +1,5 @@
 """What a scripted test needs in place of a random plan. See `tests.support.simulated`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from . import checks

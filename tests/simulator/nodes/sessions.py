@@ -1,7 +1,5 @@
 """Clients that use connection state, which the workloads of `verify` do not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
@@ -51,7 +49,7 @@ class Session:
     def tick(self) -> None:
         try:
             self._exchange(self._connection or self._connect())
-        except (ClientError, OperatorError):
+        except ClientError, OperatorError:
             self.close()
 
     def _connect(self) -> Connection:

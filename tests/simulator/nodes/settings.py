@@ -1,7 +1,5 @@
 """What a seed chooses before anything runs: the topology, the modes, the directives and the buffer sizes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from importlib import import_module
 from random import Random

@@ -1,7 +1,5 @@
 """The steps of a scripted history of a cluster, whose clients are checked by the oracle of the random runs."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress

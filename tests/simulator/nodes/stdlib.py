@@ -4,8 +4,6 @@ Unlike a node they have no `Host`, so this replaces the few functions of the sta
 permanent, which is one reason why each run has a process of its own.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The logs of all nodes and the simulation's own notes, in the order of virtual time."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 

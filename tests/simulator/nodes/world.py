@@ -1,7 +1,5 @@
 """The machines of a run, and the real nodes on them."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ A script has a title and comments, followed by blocks of commands, `----` and th
 delays are fixed, so the output is always the same. `--rewrite` updates it in the file.
 """
 
-from __future__ import annotations
-
 import sys
 from argparse import ArgumentParser
 from dataclasses import dataclass, field

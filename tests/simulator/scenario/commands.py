@@ -3,8 +3,6 @@
 Each takes the stage and the rest of its line, and raises ValueError if that is invalid. The docstrings show examples.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

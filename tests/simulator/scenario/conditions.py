@@ -1,7 +1,5 @@
 """The conditions of the `expect` command. The first matching pattern in `CONDITIONS` applies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING

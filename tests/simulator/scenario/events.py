@@ -4,8 +4,6 @@ Events come from the cores' effects and state changes, never from their logs, so
 scenario.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The state of a running scenario."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

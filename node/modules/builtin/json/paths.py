@@ -61,7 +61,7 @@ class Path:
                 if type(value) not in CONTAINERS:
                     return []
                 value = value[key]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return []
         return [value]
 

@@ -4,11 +4,9 @@ import sys
 from array import array
 from collections.abc import Callable
 from math import frexp
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from pyredis_cluster.node.modules.api import CommandError, Key, Module, Status, Value, parse_float, parse_integer
-
-V = TypeVar("V", bound=Value)
 
 module = Module("bf", version=80800)
 
@@ -29,7 +27,7 @@ def error(line: str) -> CommandError:
     return CommandError(message, code)
 
 
-def require(key: Key[V], message: str) -> V:
+def require[V: Value](key: Key[V], message: str) -> V:
     """Return a key's value, or raise the error `message` if it does not exist."""
     value = key.get()
     if value is None:
@@ -89,7 +87,7 @@ def validate(is_valid: bool, subject: str) -> None:
         raise ValueError(f"invalid {subject}")
 
 
-def pack_arrays(*arrays: "array[Any]") -> bytes:
+def pack_arrays(*arrays: array[Any]) -> bytes:
     """Concatenate arrays in little-endian order."""
     if sys.byteorder == "big":
         arrays = tuple(each[:] for each in arrays)
@@ -98,7 +96,7 @@ def pack_arrays(*arrays: "array[Any]") -> bytes:
     return b"".join(arrays)
 
 
-def unpack_arrays(data: bytes, start: int, *layout: tuple[str, int]) -> "tuple[list[array[Any]], bytes]":
+def unpack_arrays(data: bytes, start: int, *layout: tuple[str, int]) -> tuple[list[array[Any]], bytes]:
     """Reverse `pack_arrays`, given each array's type code and length. Also return the data that follows them."""
     arrays = []
     for type_code, length in layout:

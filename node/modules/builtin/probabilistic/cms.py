@@ -41,7 +41,7 @@ class CountMinSketch(Value):
 
     __slots__ = ("count", "counters", "depth", "width")
 
-    def __init__(self, width: int, depth: int, counters: "array[int]", count: int) -> None:
+    def __init__(self, width: int, depth: int, counters: array[int], count: int) -> None:
         self.width = width
         self.depth = depth
         self.counters = counters

@@ -2,7 +2,7 @@
 
 import struct
 from abc import abstractmethod
-from typing import Annotated, ClassVar, Final, Self, TypeVar
+from typing import Annotated, ClassVar, Final, Self
 
 from pyredis_cluster.node.modules.api import CommandError, Context, Key, Value, WritableKey, WrongTypeError
 from xxhash import xxh3_64_digest
@@ -76,10 +76,7 @@ class Filter(Value):
         return (iterator, body + _checksum(body, iterator, len(self.data))) if body else None
 
 
-F = TypeVar("F", bound=Filter)
-
-
-def find_filter(key: Key[F]) -> F | None:
+def find_filter[F: Filter](key: Key[F]) -> F | None:
     """Return the filter at a key, or None. As in Redis, a membership test treats another type as a missing key."""
     try:
         return key.get()
@@ -87,7 +84,7 @@ def find_filter(key: Key[F]) -> F | None:
         return None
 
 
-def load_chunk(context: Context, key: WritableKey[F], kind: type[F], iterator: int, chunk: bytes) -> None:
+def load_chunk[F: Filter](context: Context, key: WritableKey[F], kind: type[F], iterator: int, chunk: bytes) -> None:
     """Apply a result of `Filter.dump_chunk`. The first one replaces any filter at the key with an empty one."""
     body, checksum = chunk[:-_CHECKSUM_BYTES], chunk[-_CHECKSUM_BYTES:]
     try:
@@ -102,7 +99,7 @@ def load_chunk(context: Context, key: WritableKey[F], kind: type[F], iterator: i
             validate(len(body) <= stop <= len(value.data), "offset")
             validate(checksum == _checksum(body, iterator, len(value.data)), "checksum")
             value.data[stop - len(body) : stop] = body
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         raise CommandError("received bad data") from None
     key.set(value)
 

@@ -6,7 +6,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable
 from functools import partial
 from math import ceil, floor, inf, isfinite, isinf, nan, pi, sqrt
-from typing import Annotated, Any, Final, Self, TypeVar
+from typing import Annotated, Any, Final, Self
 
 from pyredis_cluster.node.modules.api import OK, CommandError, Counted, Key, Status, Value, WritableKey
 
@@ -23,7 +23,6 @@ from .base import (
     validate,
 )
 
-T = TypeVar("T")
 Centroid = tuple[float, int]
 """The mean and the number of some neighboring observations."""
 
@@ -253,7 +252,7 @@ def _check_total(total: int) -> None:
         raise CommandError("T-Digest: overflow detected")
 
 
-def _estimate(key: Key[TDigest], method: Callable[[Distribution, Any], T], args: list[Any], if_empty: T) -> list[T]:
+def _estimate[T](key: Key[TDigest], method: Callable[[Distribution, Any], T], args: list[Any], if_empty: T) -> list[T]:
     distribution = require(key, _MISSING).distribution()
     return [if_empty if distribution is None else method(distribution, arg) for arg in args]
 

@@ -46,7 +46,7 @@ class Heap:
 
     __slots__ = ("counts", "indexes", "items")
 
-    def __init__(self, counts: "array[int]", items: list[bytes]) -> None:
+    def __init__(self, counts: array[int], items: list[bytes]) -> None:
         self.counts = counts
         self.items = items
         self.indexes = {item: index for index, item in enumerate(items) if counts[index]}

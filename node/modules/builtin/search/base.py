@@ -15,7 +15,7 @@ def _check_metadata(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
     catalog.check_entry(name, metadata)
 
 
-def _create_indexes(database: Database) -> "Indexes":
+def _create_indexes(database: Database) -> Indexes:
     from .index.observer import Indexes
 
     return Indexes(database)

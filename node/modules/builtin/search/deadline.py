@@ -1,11 +1,8 @@
 """The time limit of a query."""
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from pyredis_cluster.node.modules.api import CommandError, monotonic
-
-T = TypeVar("T")
 
 
 class Deadline:
@@ -24,7 +21,7 @@ class Deadline:
         if monotonic() > self._end:
             raise CommandError("Timeout limit was reached")
 
-    def watch(self, items: Iterable[T]) -> Iterator[T]:
+    def watch[T](self, items: Iterable[T]) -> Iterator[T]:
         """Yield the items, and check the time before each."""
         for item in items:
             self.check()

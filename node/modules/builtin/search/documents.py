@@ -26,7 +26,7 @@ class IndexingBudget:
 
     __slots__ = ("_document", "_limit_bytes", "_used_bytes")
 
-    def __init__(self, document: "Document") -> None:
+    def __init__(self, document: Document) -> None:
         self._document = document
         self._limit_bytes = _INDEXED_MIN_BYTES
         self._used_bytes = 0

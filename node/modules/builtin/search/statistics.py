@@ -21,7 +21,7 @@ class Statistics(NamedTuple):
     frequencies: dict[str, int]
 
     @staticmethod
-    def merge(parts: Sequence["Statistics"]) -> "Statistics":
+    def merge(parts: Sequence[Statistics]) -> Statistics:
         frequencies: Counter[str] = Counter()
         for part in parts:
             frequencies.update(part.frequencies)

@@ -20,13 +20,13 @@ class Synonyms:
                 self._members.setdefault(group, []).append(term)
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> "Synonyms":
+    def from_bytes(cls, data: bytes) -> Synonyms:
         return cls(msgpack.unpackb(data))
 
     def to_bytes(self) -> bytes:
         return bytes(msgpack.packb(self.groups))
 
-    def with_terms(self, group: bytes, terms: Iterable[str]) -> "Synonyms":
+    def with_terms(self, group: bytes, terms: Iterable[str]) -> Synonyms:
         """Return a copy in which a group also has these terms."""
         return Synonyms(self.groups | {term: [*dict.fromkeys([*self.groups.get(term, ()), group])] for term in terms})
 

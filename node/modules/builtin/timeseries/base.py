@@ -1,7 +1,5 @@
 """The module object, its value type, its directive and its observer."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, Self
 

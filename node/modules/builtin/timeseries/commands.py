@@ -1,7 +1,5 @@
 """The TS.* commands."""
 
-from __future__ import annotations
-
 from math import isfinite, nan
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """An array that grows and shrinks without long pauses."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import mmap

@@ -3,8 +3,6 @@
 faiss keeps its own copy of each vector, so that copy has 8 bits per element wherever this is precise enough.
 """
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import importlib

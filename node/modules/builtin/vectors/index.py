@@ -4,8 +4,6 @@ The rows have no gaps. The first ones are linked, each into one graph. The other
 them, so it never waits for a graph. A graph with many tombstones is compacted by moving its vectors to another.
 """
 
-from __future__ import annotations
-
 import itertools
 import weakref
 from collections.abc import Callable, Generator
@@ -32,7 +30,7 @@ _STEP_SECONDS: Final = 0.003
 _BATCH_MAX: Final = 32
 _RANGE_FIRST_COUNT: Final = 64
 
-Task = Generator[None, None, None]
+Task = Generator[None]
 
 _tasks: Final[weakref.WeakSet[Task]] = weakref.WeakSet()
 _turns: Final = itertools.count()

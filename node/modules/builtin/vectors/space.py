@@ -1,7 +1,5 @@
 """Element types and metrics: how vectors are parsed, stored and compared."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, Final

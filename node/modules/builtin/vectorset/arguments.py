@@ -1,7 +1,5 @@
 """The arguments of VADD, VSIM and VRANGE, with Redis's errors."""
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Callable, Sequence
@@ -133,7 +131,7 @@ def parse_vector(args: Sequence[bytes]) -> tuple[bytes, Sequence[bytes]]:
     count = parse_integer_between(args[1], 1, min(DIMENSION_MAX, len(args) - 2), INVALID_VECTOR)
     try:
         return struct.pack(f"<{count}f", *map(parse_float, args[2 : 2 + count])), args[2 + count :]
-    except (CommandError, OverflowError):
+    except CommandError, OverflowError:
         raise CommandError(INVALID_VECTOR) from None
 
 

@@ -1,7 +1,5 @@
 """The V* commands."""
 
-from __future__ import annotations
-
 import itertools
 from typing import TYPE_CHECKING, Any, Final
 

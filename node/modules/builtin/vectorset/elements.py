@@ -1,7 +1,5 @@
 """The contents of a vector set, and its similarity search."""
 
-from __future__ import annotations
-
 import itertools
 from array import array
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The FILTER expressions of VSIM. They are compiled to postfix order, so nothing here is recursive."""
 
-from __future__ import annotations
-
 import functools
 import json
 import math
@@ -94,7 +92,7 @@ def _without_errors(
     def apply(left: float, right: float) -> float:
         try:
             return function(left, right)
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             with np.errstate(all="ignore"):
                 return float(fallback(left, right))
 
@@ -148,7 +146,7 @@ class Filter(NamedTuple):
 def _read_fields(attributes: bytes, fields: frozenset[str]) -> dict[str, object]:
     try:
         document = _JSON.decode(decode_text(attributes))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     values = {}
     for field in fields if isinstance(document, dict) else ():

@@ -4,13 +4,11 @@ A payload has a header and then five columns, each in the order of the names: no
 attributes. It has no graph, so equal sets give equal bytes.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import struct
 from collections.abc import Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 import numpy as np
 
@@ -18,8 +16,6 @@ from ..vectors import Array
 from .arguments import DIMENSION_MAX, M_MAX, M_MIN, Layout, Quantization
 from .elements import PAYLOAD_MAX_BYTES, Elements
 from .quantization import space_of
-
-T = TypeVar("T", int, bytes)
 
 _HEADER: Final = struct.Struct("<HHIII")
 """The fields of `Layout`, and the number of elements."""
@@ -83,7 +79,7 @@ def convert_from_redis(parts: Iterator[int | bytes]) -> Elements:
     return _assemble(layout, names, attributes, np.frombuffer(codes, space.dtype), np.frombuffer(magnitudes, "<f4"))
 
 
-def _take(parts: Iterator[int | bytes], kind: type[T]) -> T:
+def _take[T: (int, bytes)](parts: Iterator[int | bytes], kind: type[T]) -> T:
     part = next(parts, None)
     if not isinstance(part, kind):
         raise ValueError("invalid sequence of fields")

@@ -4,8 +4,6 @@ Replicas repeat VADD, so its result must not depend on the CPU. It therefore use
 sequential sums, which IEEE 754 defines exactly, and nothing from BLAS.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

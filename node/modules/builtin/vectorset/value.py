@@ -1,7 +1,5 @@
 """The module object and its value type."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Self
 

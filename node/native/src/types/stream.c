@@ -4,12 +4,7 @@
 
 #include "../rdb/rdb.h"
 
-#if PY_VERSION_HEX >= 0x030D0000
 #define AS_BYTES(number, bytes) _PyLong_AsByteArray((PyLongObject *)(number), bytes, ID_BYTES, 1, 0, 1)
-#else
-#define AS_BYTES(number, bytes) _PyLong_AsByteArray((PyLongObject *)(number), bytes, ID_BYTES, 1, 0)
-#endif
-
 #define ID_BYTES 16
 #define ID_MAX_CHARS 127
 #define DIGITS_MAX 20

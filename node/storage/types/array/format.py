@@ -4,8 +4,6 @@ It is saved as the number of elements, a flag for whether the index of the last 
 in index order: its index, a tag and its data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain, repeat
 from math import isfinite

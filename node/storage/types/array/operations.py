@@ -1,7 +1,5 @@
 """Array lookups and changes. Reads are methods of `Array`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyredis_cluster.node.protocol.errors import WrongTypeError

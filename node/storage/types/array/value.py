@@ -1,7 +1,5 @@
 """A sparse array: strings at unsigned 64-bit indexes, and the cursor of ARINSERT and ARRING."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence

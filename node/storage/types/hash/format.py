@@ -5,8 +5,6 @@ time or 0) or by each field with a relative time: 0 for none, 1 for the earliest
 and use absolute times. Valkey (since 9.0) saves each field with its value and its absolute time, or -1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, groupby, islice
 from typing import Any, Final

@@ -11,8 +11,6 @@ HLEN, HSET and HDEL until it is deleted. A key is in `Database.subexpires` while
 # Most commands name one or two fields, for which a loop is faster than a comprehension.
 # ruff: noqa: PERF401
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from pyredis_cluster.node.protocol.errors import WrongTypeError

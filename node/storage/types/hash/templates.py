@@ -4,8 +4,6 @@ A file defines each template once, and its hashes refer to them by ID. A DUMP pa
 The values are either plain strings, or a listpack that starts with the template's ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import chain
 from typing import Final

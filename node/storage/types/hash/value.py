@@ -4,8 +4,6 @@ The encoding is only the name that Redis would report. It changes from `listpack
 hash-max-listpack-entries or hash-max-listpack-value, and never changes back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Protocol, final

@@ -1,7 +1,5 @@
 """Operations on HyperLogLogs, which are strings in the format of `value`."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.protocol.errors import CommandError, WrongTypeError
 
 from ...keyspace.database import Database, Value

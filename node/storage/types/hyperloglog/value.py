@@ -6,8 +6,6 @@ per register. The sparse one has runs: 00xxxxxx (x+1 zeros), 01xxxxxx yyyyyyyy (
 (x+1 registers of value v+1).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import compress

@@ -1,7 +1,5 @@
 """The list type. It is saved as a quicklist: a sequence of nodes, each a listpack."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice

@@ -3,8 +3,6 @@
 Each change first tries `spliced`, which edits a short packed list, and otherwise unpacks the value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from sys import maxsize
 

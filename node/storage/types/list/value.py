@@ -5,8 +5,6 @@ would report (t_list.c): a listpack becomes a quicklist when it exceeds list-max
 that size. `fill` arguments are that setting: a number of entries (0 counts as 1), or a size class from -1 (4 KB) to -5.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from itertools import chain, pairwise

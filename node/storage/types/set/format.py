@@ -1,7 +1,5 @@
 """The set type."""
 
-from __future__ import annotations
-
 from ...codecs import intset, listpack, rdb
 from ...codecs.errors import RdbFormatError
 from ..base import Commands, Encoded, Limits, Loaded, ValueType, register

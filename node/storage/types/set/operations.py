@@ -4,8 +4,6 @@ A command that takes several steps calls `lookup_read` or `lookup_write` once, a
 result is valid until the set is changed.
 """
 
-from __future__ import annotations
-
 from itertools import chain, filterfalse, islice
 
 from pyredis_cluster.node.protocol.arguments.numbers import integer_or_none

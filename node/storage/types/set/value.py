@@ -4,8 +4,6 @@ The encoding is the name that Redis 7.2 would report (t_set.c). It changes from 
 never back. An intset is iterated in numerical order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol, final
 

@@ -1,7 +1,5 @@
 """The sorted set type."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from math import inf, isnan, nan

@@ -3,8 +3,6 @@
 Floating-point operations are done in the same order as in Redis, so that the results match in every digit.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from math import asin, cos, hypot, isfinite, nan, pi, sin, sqrt

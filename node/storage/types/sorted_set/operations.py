@@ -1,7 +1,5 @@
 """Operations on sorted sets. A missing key is an empty sorted set, and removing the last member deletes the key."""
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable
 from math import hypot

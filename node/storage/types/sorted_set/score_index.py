@@ -5,8 +5,6 @@ block is repeated in the lists of maxima. Unlike a `SortedList` of tuples, this 
 the scores in arrays of doubles, which the C extension searches directly.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from itertools import chain, islice

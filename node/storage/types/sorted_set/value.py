@@ -4,8 +4,6 @@ The index is built by the first ordered query, or when the set exceeds `UNORDERE
 then on. Small sets that are never queried by order do not pay for it, and no query has to sort a large set.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from itertools import takewhile
 from math import isnan

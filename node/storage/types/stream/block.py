@@ -9,8 +9,6 @@ An ID is the integer `milliseconds << 64 | sequence`. A block's ID is that of th
 a flat tuple of fields and values.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import chain
 from operator import ge
@@ -102,7 +100,7 @@ def decode_entries(block_id: int, blob: bytes) -> Entries:
             if not flags & _DELETED:
                 ids.append((block_ms + ms & UINT64_MAX) << SEQUENCE_BITS | (block_sequence + sequence & UINT64_MAX))
                 entries.append(entry)
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise RdbFormatError("stream block is truncated or lacks an integer") from None
     if at != len(elements) or len(ids) != live:
         raise RdbFormatError("stream block has an invalid entry count")

@@ -5,8 +5,6 @@ loses nothing: 19 (Redis 7.0), 21 (7.2, with the consumers' active times), 26 (8
 completely, so an accepted stream is consistent here and in Redis.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Container, Generator, Iterator
 from heapq import merge
@@ -195,7 +193,7 @@ class _StreamReader(PartsReader):
     def build(self, limits: object) -> Stream:
         return self._stream
 
-    def _read(self, rdb_type: int, count: int) -> Generator[_Parse, Any, None]:
+    def _read(self, rdb_type: int, count: int) -> Generator[_Parse, Any]:
         """Yield a parser for each field in turn, and receive the parsed value."""
         starts: list[int] = []
         blocks: list[bytes] = []
@@ -242,7 +240,7 @@ def _read_time(first_ms: int = 0) -> Generator[_Parse, Any, int]:
     return int(when_ms)
 
 
-def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
+def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any]:
     name = yield rdb.read_string
     if name in stream.groups:
         raise RdbFormatError("duplicate stream group name")
@@ -279,7 +277,7 @@ def _read_group(stream: Stream, rdb_type: int) -> Generator[_Parse, Any, None]:
 
 def _read_consumer(
     group: Group, rdb_type: int, pending: Container[int], owners: IntDict[Consumer]
-) -> Generator[_Parse, Any, None]:
+) -> Generator[_Parse, Any]:
     name = yield rdb.read_string
     if name in group.consumers:
         raise RdbFormatError("duplicate stream consumer name")
@@ -294,7 +292,7 @@ def _read_consumer(
         owners[entry_id] = consumer
 
 
-def _read_producers(stream: Stream) -> Generator[_Parse, Any, None]:
+def _read_producers(stream: Stream) -> Generator[_Parse, Any]:
     duration_seconds = yield rdb.read_length
     entries_max = yield rdb.read_length
     if not (0 < duration_seconds <= DURATION_MAX_SECONDS and 0 < entries_max <= ENTRIES_MAX):

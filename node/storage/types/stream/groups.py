@@ -4,8 +4,6 @@ Every pending entry belongs to one consumer. Entries that were given back with X
 `Group.released`. Times are Unix milliseconds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator

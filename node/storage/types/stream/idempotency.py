@@ -3,8 +3,6 @@
 The last `entries_max` IDs of each producer are remembered for `duration_seconds`. Times are Unix milliseconds.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 from typing import Final

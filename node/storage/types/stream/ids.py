@@ -3,8 +3,6 @@
 The ID `<ms>-<seq>` is represented as the integer `ms << 64 | seq`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """Stream lookups, and the changes that leave blocks unpacked. All other operations are methods of `Stream`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyredis_cluster.node.protocol.errors import WrongTypeError

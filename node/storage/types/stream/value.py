@@ -4,8 +4,6 @@ A block is found by bisection of the block IDs. Only the first and the last bloc
 Unlike other collections, a stream may be empty.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache

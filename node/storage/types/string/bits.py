@@ -1,7 +1,5 @@
 """Bit counting, searching and bitwise operations on strings. Bit 0 is the highest bit of the first byte."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.native.binding import overridden_in_c
 
 _STRIDE_BYTES = 4096

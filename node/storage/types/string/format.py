@@ -1,7 +1,5 @@
 """The string type. A value is `bytes`, or a `bytearray` once it has been modified in place."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyredis_cluster.node.protocol.arguments.numbers import INT64_MAX_CHARS, integer_or_none

@@ -1,7 +1,5 @@
 """Operations on strings. One that was modified in place is a `bytearray`, which must never be shared between keys."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.protocol.arguments.numbers import INT64_MAX, INT64_MIN, format_integer, integer_or_none
 from pyredis_cluster.node.protocol.errors import CommandError, NotIntegerError, WrongTypeError
 

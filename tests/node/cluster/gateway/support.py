@@ -1,7 +1,5 @@
 """A two-shard cluster with a gateway, and a minimal client that hides nothing."""
 
-from __future__ import annotations
-
 import shlex
 import socket
 from contextlib import ExitStack

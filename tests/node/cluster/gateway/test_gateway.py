@@ -1,7 +1,5 @@
 """Replies, transactions and rejections through the gateway of a stable cluster."""
 
-from __future__ import annotations
-
 import socket
 import struct
 

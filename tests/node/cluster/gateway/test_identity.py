@@ -1,7 +1,5 @@
 """A gateway client's commands run as its own user, or not at all."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 import pytest

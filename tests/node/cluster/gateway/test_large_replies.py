@@ -1,7 +1,5 @@
 """Large replies take bounded memory, and get the same treatment through the gateway as on the data port."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_commands
 

@@ -1,7 +1,5 @@
 """Framing and the retry rules, without sockets and in virtual time."""
 
-from __future__ import annotations
-
 from itertools import chain, pairwise, repeat
 from random import Random
 from types import SimpleNamespace

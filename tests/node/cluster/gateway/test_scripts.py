@@ -1,7 +1,5 @@
 """Scripts through a gateway on the node that runs them, and through a gateway on another node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Gateway clients during migrations, failovers and crashes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 

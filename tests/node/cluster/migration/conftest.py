@@ -1,7 +1,5 @@
 """A six-node cluster for the slot migration tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Support for migration tests on real processes: test data, a recorded write load, a proxy and checks."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import socket

@@ -1,7 +1,5 @@
 """CLUSTER RESTOREBATCH stores all of a batch or nothing, and its journal entries recreate what it stored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 The nodes disagree on the time, on limits and on command names.
 """
 
-from __future__ import annotations
-
 import signal
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Slot migration between real nodes under load loses and duplicates nothing, whichever stage is disrupted."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

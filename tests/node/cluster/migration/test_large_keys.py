@@ -1,7 +1,5 @@
 """Large keys migrate completely or not at all, and do not stall either node."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A migration with CLUSTER SETSLOT and MIGRATE loses no key when either side fails over halfway."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from unittest.mock import patch

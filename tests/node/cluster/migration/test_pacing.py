@@ -1,7 +1,5 @@
 """The write throttle, against a model of a source and a target that can each run 100 MB of writes per second."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.node.cluster.migration.outgoing import TAIL_MAX_BYTES
 from pyredis_cluster.node.cluster.migration.pacing import THROTTLE_PERIOD_MS, WriteThrottle

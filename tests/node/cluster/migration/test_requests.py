@@ -1,7 +1,5 @@
 """CLUSTER MIGRATION, in virtual time and between real processes."""
 
-from __future__ import annotations
-
 import signal
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A key that was on a disk is still served after it has moved and all nodes have been killed."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The first primary is the target and the last the source. A partition between them cuts only the bus.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """PING, ECHO, SELECT, HELLO, AUTH, RESET and QUIT."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

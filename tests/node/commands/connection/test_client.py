@@ -1,7 +1,5 @@
 """CLIENT subcommands, tested over socket pairs."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from typing import Any

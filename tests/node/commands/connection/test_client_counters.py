@@ -1,7 +1,5 @@
 """The traffic and command counters of CLIENT LIST."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.client.transport.connection import Connection
 

@@ -1,7 +1,5 @@
 """DUMP, RESTORE and MIGRATE."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

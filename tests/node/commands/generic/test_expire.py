@@ -1,7 +1,5 @@
 """The EXPIRE and TTL families and PERSIST: conditions, propagation and behavior on replicas."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """DEL, EXISTS, RENAME, COPY, MOVE and other commands on keys of any type."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """OBJECT reports Redis's encodings and each key's access metadata."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

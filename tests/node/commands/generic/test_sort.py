@@ -1,7 +1,5 @@
 """SORT: ordering, patterns, LIMIT, STORE, cluster restrictions and key positions."""
 
-from __future__ import annotations
-
 import locale
 from typing import TYPE_CHECKING
 

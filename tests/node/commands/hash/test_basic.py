@@ -1,7 +1,5 @@
 """Hash commands: replies, encodings, errors and propagation."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import TYPE_CHECKING
 

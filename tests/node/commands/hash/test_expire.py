@@ -1,7 +1,5 @@
 """Hash field TTLs: visibility, propagation and the hash's representation."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING
 

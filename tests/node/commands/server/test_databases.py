@@ -1,7 +1,5 @@
 """KEYS, SCAN, FLUSHDB, FLUSHALL and SWAPDB."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """DEBUG subcommands. The reference digests come from redis-server 7."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

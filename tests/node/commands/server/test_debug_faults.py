@@ -1,7 +1,5 @@
 """DEBUG's fault injection subcommands. See tests/cluster/testing for end-to-end tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """INFO, CONFIG, COMMAND, TIME, SHUTDOWN, MEMORY and FUNCTION."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

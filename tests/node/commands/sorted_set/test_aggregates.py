@@ -1,7 +1,5 @@
 """ZUNION, ZINTER, ZDIFF, their STORE forms and ZINTERCARD."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """Basic sorted set commands: ZADD and its options, ZREM, scores, ranks, ZRANDMEMBER and ZSCAN."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """ZPOPMIN, ZPOPMAX, ZMPOP and their blocking forms."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

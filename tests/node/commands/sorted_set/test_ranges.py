@@ -1,7 +1,5 @@
 """Reading, counting, storing and removing sorted set ranges by rank, score and member."""
 
-from __future__ import annotations
-
 from itertools import chain, combinations
 from random import Random
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Stream commands: IDs, trimming, ranges, consumer groups and propagation."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.node.storage.types.payload import seal
 from pyredis_cluster.node.storage.types.rewrite import rewrite_key

@@ -1,7 +1,5 @@
 """Stream features of Redis 8.2 to 8.8: group-aware deletion, CLAIM, XNACK and idempotent producers."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

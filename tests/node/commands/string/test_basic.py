@@ -1,7 +1,5 @@
 """Basic string commands: replies, errors, encodings and propagation."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """SET's value conditions, DIGEST, DELEX and DELIFEQ, following Redis 8.4's string.tcl."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

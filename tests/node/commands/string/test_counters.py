@@ -1,7 +1,5 @@
 """INCR and related commands: 64-bit limits, errors and long double arithmetic."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """INCREX: bounds, saturation and TTLs, following Valkey's incr.tcl."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

@@ -1,7 +1,5 @@
 """LCS, checked against the textbook dynamic programming algorithm."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """SET, GETEX and MSETEX: conditions, TTLs, replies and propagation."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import pytest

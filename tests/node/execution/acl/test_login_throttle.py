@@ -1,7 +1,5 @@
 """An address gets ten wrong passwords and then one per second, whatever connections and commands it uses."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

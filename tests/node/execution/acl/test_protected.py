@@ -1,7 +1,5 @@
 """Only the socket's peer can make a client local, as the `enable-*` directives require."""
 
-from __future__ import annotations
-
 import socket
 from unittest.mock import Mock
 

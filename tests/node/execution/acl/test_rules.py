@@ -1,7 +1,5 @@
 """ACL rules without a server: parsing, permission checks and round trips through their description."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.node.commands.table import discover
 from pyredis_cluster.node.execution.acl.rules import RuleError, merge_selector_args

@@ -1,7 +1,5 @@
 """ACL enforcement on every execution path, in C and Python. Changes to a user apply immediately."""
 
-from __future__ import annotations
-
 import re
 import socket
 from hashlib import sha256

@@ -3,8 +3,6 @@
 These tests use the real clock, because the C dispatcher does. A slow machine cannot make them fail.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

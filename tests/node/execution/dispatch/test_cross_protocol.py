@@ -1,7 +1,5 @@
 """Protection against cross-protocol attacks: no part of an HTTP request is executed."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import pytest

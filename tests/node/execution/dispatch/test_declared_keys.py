@@ -1,7 +1,5 @@
 """Commands use only the keys that they declare, even if keys and values are named like options, or options repeat."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from random import Random

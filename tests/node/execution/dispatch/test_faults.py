@@ -1,7 +1,5 @@
 """DEBUG CUT-OFF."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 from unittest.mock import Mock
 

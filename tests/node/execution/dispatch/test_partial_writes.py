@@ -1,7 +1,5 @@
 """A write that fails halfway leaves a replica identical to its primary."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A node that caches admission decisions behaves exactly like one that checks every command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

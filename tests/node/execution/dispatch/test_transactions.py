@@ -1,7 +1,5 @@
 """MULTI and EXEC: transactions reach the journal atomically and in order, and replicas converge."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Active defragmentation in a running node releases memory after scattered deletions and preserves the data."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.native.binding import DISABLED_BY

@@ -1,7 +1,5 @@
 """A node that is a little over its limit evicts few keys, also if their memory is freed late or only reused."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """maxmemory: which keys are evicted, which commands are rejected, and what is propagated. Memory usage is faked."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING

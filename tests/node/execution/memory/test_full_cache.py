@@ -1,7 +1,5 @@
 """A running node at maxmemory does not evict keys for oversized values or transient buffers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

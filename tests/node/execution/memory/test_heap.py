@@ -1,7 +1,5 @@
 """Free memory is returned to the system gradually after a flush, and immediately by MEMORY PURGE."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

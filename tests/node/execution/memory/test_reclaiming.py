@@ -1,7 +1,5 @@
 """Active expiry and lazy freeing run in bounded, fair time slices. Only a primary expires keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import TYPE_CHECKING

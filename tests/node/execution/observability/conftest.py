@@ -1,7 +1,5 @@
 """Fixtures for the observability tests, including a client on a real socket."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

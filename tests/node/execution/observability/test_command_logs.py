@@ -1,7 +1,5 @@
 """SLOWLOG and COMMANDLOG: thresholds, truncation and redaction."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """HOTKEYS and its bounded heavy-hitters sketch."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """INFO keysizes for large databases. tests/interop compares small ones with Redis."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

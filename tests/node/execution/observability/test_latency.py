@@ -1,7 +1,5 @@
 """The LATENCY subcommands and the latency statistics in INFO."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

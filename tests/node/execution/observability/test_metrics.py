@@ -1,7 +1,5 @@
 """The Prometheus endpoint on metrics-port: metrics, HTTP handling and limits."""
 
-from __future__ import annotations
-
 import re
 import socket
 import urllib.request

@@ -1,7 +1,5 @@
 """MONITOR: output format and order, redaction, and cleanup."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator

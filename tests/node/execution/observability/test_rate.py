@@ -1,7 +1,5 @@
 """Per-second rates of counters, and memory size helpers."""
 
-from __future__ import annotations
-
 from pyredis_cluster.node.execution.observability.sampler import SAMPLES, Rate
 from pyredis_cluster.node.host.memory import human_bytes
 from pyredis_cluster.node.host.system import HOST

@@ -1,7 +1,5 @@
 """CLUSTER SLOT-STATS. The expected values come from Valkey's tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

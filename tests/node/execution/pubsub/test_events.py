@@ -1,7 +1,5 @@
 """Keyspace notifications. tests/interop/test_effects.py compares those of single commands with redis-server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """The place in a pipeline's replies of the messages that the client's own commands cause."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """Subkey notifications, `overwritten` and `type_changed`. The tables of commands were recorded from Redis 8.8."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import hiredis

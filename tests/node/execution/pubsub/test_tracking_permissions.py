@@ -1,7 +1,5 @@
 """Invalidations name only keys that their recipient may read, and no cache is left stale because of that."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

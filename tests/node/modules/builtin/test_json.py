@@ -1,7 +1,5 @@
 """The JSON module: replies, limits, and generated commands that are checked against invariants and python-jsonpath."""
 
-from __future__ import annotations
-
 import gc
 import json
 import subprocess

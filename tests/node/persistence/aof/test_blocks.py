@@ -1,7 +1,5 @@
 """Damage to any file of an AOF is detected, and a torn tail is trimmed. The oracle is the list that was written."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

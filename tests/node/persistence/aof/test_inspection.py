@@ -1,7 +1,5 @@
 """`inspect` agrees with a node on what is damaged, and after `--repair` a node loads a prefix of the writes."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from pathlib import Path

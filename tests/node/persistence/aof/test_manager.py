@@ -1,7 +1,5 @@
 """The append-only file: recovery after crashes and rewrites, and client behaviour during disk failures."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

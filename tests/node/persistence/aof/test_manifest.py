@@ -1,7 +1,5 @@
 """The AOF manifest: Redis's format, parse errors, and changes made by a rewrite."""
 
-from __future__ import annotations
-
 import pytest
 from pyredis_cluster.node.persistence.aof.manifest import LINE_MAX_BYTES, Manifest, ManifestError
 

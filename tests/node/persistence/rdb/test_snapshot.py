@@ -1,7 +1,5 @@
 """The RDB codec: snapshots round-trip in any chunking, and malformed input raises RdbFormatError."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from random import Random

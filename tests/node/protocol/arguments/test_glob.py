@@ -1,7 +1,5 @@
 """Glob matching, checked against a direct port of Redis's stringmatchlen."""
 
-from __future__ import annotations
-
 from time import thread_time
 
 import pytest

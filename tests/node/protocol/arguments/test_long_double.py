@@ -1,7 +1,5 @@
 """Long double arithmetic. The expected values come from C's strtold and %.17Lf on x86."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

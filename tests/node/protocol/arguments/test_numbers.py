@@ -1,7 +1,5 @@
 """Number parsing accepts what Redis's string2ll, string2d and strtoul do, with the same errors."""
 
-from __future__ import annotations
-
 from math import inf
 
 import pytest

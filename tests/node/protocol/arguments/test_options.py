@@ -1,7 +1,5 @@
 """The declarative options parser."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pytest

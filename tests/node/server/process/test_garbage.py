@@ -3,8 +3,6 @@
 Each test repeats a workload and then checks that a collection finds fewer objects than there were repetitions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

@@ -1,7 +1,5 @@
 """Process title, CPU affinity, crash log and startup banner."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Daemonizing, the PID file and supervisor notifications."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

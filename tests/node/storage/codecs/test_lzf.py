@@ -1,7 +1,5 @@
 """LZF compression round-trips, and is only used if it saves at least four bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """The binary encodings used in RDB files: listpack, ziplist, intset, zipmap, LZF and CRC64."""
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from collections.abc import Callable

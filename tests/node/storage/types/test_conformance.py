@@ -1,7 +1,5 @@
 """Every registered value type survives every way in which the server copies, saves and moves a value."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The list value, checked against a Python list, and its encoding thresholds."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The set value, checked against a Python set, its encoding thresholds and uniform sampling."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from types import SimpleNamespace

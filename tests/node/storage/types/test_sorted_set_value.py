@@ -1,7 +1,5 @@
 """The sorted set value and its index, checked against a dict that is sorted for each query."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

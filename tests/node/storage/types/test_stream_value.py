@@ -1,7 +1,5 @@
 """The stream value, checked against a dict while its blocks are packed, opened, trimmed and dropped."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -3,8 +3,6 @@
 The event loops and the clients' drivers are the real ones. Only sockets, names and clocks are replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import selectors

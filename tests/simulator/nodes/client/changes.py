@@ -1,7 +1,5 @@
 """What happens to a cluster while clients use it. A change yields wherever a moment may pass."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from random import Random

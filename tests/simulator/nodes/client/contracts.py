@@ -1,7 +1,5 @@
 """One workload and its oracle for each part of the client's guide. The cluster loses no acknowledged write."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Apply changes to a cluster one after another, while the contracts keep checking their clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf

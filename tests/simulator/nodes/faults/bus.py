@@ -1,7 +1,5 @@
 """Faults that pick single messages of a cluster's protocols. The others mostly let a protocol run to its end."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, suppress
 from functools import partial
 

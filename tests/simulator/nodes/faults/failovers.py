@@ -1,7 +1,5 @@
 """Faults that force a choice among copies. The others are mostly over before an election ends."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """How a fault is declared, and what it gets to work with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random

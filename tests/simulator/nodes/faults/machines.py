@@ -1,7 +1,5 @@
 """What goes wrong with processes, networks, clocks and disks."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from contextlib import suppress

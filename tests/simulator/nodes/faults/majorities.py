@@ -3,8 +3,6 @@
 A change usually reaches every node within milliseconds, so other faults rarely leave it on a bare majority.
 """
 
-from __future__ import annotations
-
 import signal
 from contextlib import ExitStack
 from functools import partial

@@ -1,7 +1,5 @@
 """Nodes that join and leave while other faults go on. The operator repeats a command that those make fail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Slips between two clusters that share a network and a secret. Neither may change because of the other."""
 
-from __future__ import annotations
-
 from math import inf
 
 from ..settings import Settings

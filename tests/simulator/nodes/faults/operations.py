@@ -1,7 +1,5 @@
 """What operators and applications do to running nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from functools import partial

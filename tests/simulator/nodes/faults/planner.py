@@ -1,7 +1,5 @@
 """`apply`, while other faults go on. These take long, so a run has them only on request: `--fault apply`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial

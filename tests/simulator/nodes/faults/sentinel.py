@@ -1,7 +1,5 @@
 """What goes wrong in a Sentinel group."""
 
-from __future__ import annotations
-
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
 from pyredis_cluster.node.replication.lineage import Conflict
 

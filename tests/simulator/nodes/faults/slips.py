@@ -1,7 +1,5 @@
 """The operator's mistakes with `apply`. A cluster's run ends with one, and `--fault wrong-unit` adds more."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A node restarts with one file deleted, out of date or copied from another node. The operator follows the guides."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress

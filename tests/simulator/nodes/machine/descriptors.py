@@ -1,7 +1,5 @@
 """What all descriptors have in common, and pipes and pollers."""
 
-from __future__ import annotations
-
 import errno
 import os
 from math import ceil, inf

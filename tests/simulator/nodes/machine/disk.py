@@ -4,8 +4,6 @@ A file's data is durable once the file has been synced, and its name once its di
 a file's later pages, and any of a directory's later changes. A lost page has its synced content, or else zeros.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import defaultdict

@@ -3,15 +3,13 @@
 Trio has no public way to replace its I/O backend, so this uses its internals. constraints.txt pins its version.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from select import POLLERR, POLLHUP, POLLIN, POLLOUT
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 import trio
 from trio._core import _run
@@ -23,7 +21,6 @@ from .scheduler import Waitable
 if TYPE_CHECKING:
     from .process import Process
 
-T = TypeVar("T")
 _trio: Any = _run
 
 
@@ -33,7 +30,7 @@ def seed_trio(seed: int) -> None:
     _trio._r.seed(seed)
 
 
-def run_trio(process: Process, main: Callable[[], Awaitable[T]]) -> T:
+def run_trio[T](process: Process, main: Callable[[], Awaitable[T]]) -> T:
     """Like `trio.run`, on the process's clock and descriptors."""
     backend = _Backend(process)
     runner = _trio.GLOBAL_RUN_CONTEXT.runner = _trio.Runner(

@@ -1,7 +1,5 @@
 """TCP and UDP sockets as Linux has them, on a network that delays, drops and partitions."""
 
-from __future__ import annotations
-
 import enum
 import errno
 import socket

@@ -3,8 +3,6 @@
 # The real calls have overloads and options that no node uses.
 # mypy: disable-error-code="override, assignment"
 
-from __future__ import annotations
-
 import errno
 import io
 import os

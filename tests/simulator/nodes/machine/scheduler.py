@@ -1,7 +1,5 @@
 """Virtual time, and threads that run one at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush

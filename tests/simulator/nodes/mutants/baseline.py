@@ -1,7 +1,5 @@
 """Run seeds without a mutant, to learn which of them pass and which statements they reach."""
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Small edits of replication, persistence, slot migration and the cluster core."""
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Run each mutant on the passing seeds that reach its statement, until one of them fails."""
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import resource

@@ -1,7 +1,5 @@
 """The swarm's clients. They record no history, because the checks look at the nodes' keys."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from itertools import count, islice
@@ -49,7 +47,7 @@ class SwarmClient:
     def tick(self, mix: Mix) -> None:
         try:
             self._send(self._connection or self._reconnect(), mix)
-        except (ClientError, OperatorError):
+        except ClientError, OperatorError:
             self.close()
 
     def _send(self, connection: Connection, mix: Mix) -> None:

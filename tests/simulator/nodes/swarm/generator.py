@@ -1,7 +1,5 @@
 """Pick a few templates, and turn them into commands on the keys of one slot."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -6,8 +6,6 @@
 Any other word in lower case is a variable.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import cache

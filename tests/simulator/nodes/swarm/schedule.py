@@ -1,7 +1,5 @@
 """Spend the swarm's requests where they matter: while a fault begins, or data is on the move."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Domains are small, so that a command usually finds the element that it names. `G
 depend on its state, such as `key`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 NOT_GENERATED = {

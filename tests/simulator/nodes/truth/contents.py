@@ -1,7 +1,5 @@
 """Read a node's keys, in a form that depends neither on their encoding nor on the node's journal."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from functools import cache, lru_cache
 from math import inf

@@ -1,7 +1,5 @@
 """What one node has in memory, what its disk must have, and what it knows about the others."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Iterator

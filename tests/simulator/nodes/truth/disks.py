@@ -1,7 +1,5 @@
 """What each node must load when it starts, by the table "Persistence" of consistency.md."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from itertools import chain

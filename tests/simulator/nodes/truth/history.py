@@ -1,7 +1,5 @@
 """Every content that any primary has had, as a tree of versions. A shard's history is one path from its root."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

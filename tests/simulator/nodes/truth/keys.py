@@ -1,7 +1,5 @@
 """The ground truth of each key, in whichever shard. Equal copies are not enough: a migration can damage them all."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple

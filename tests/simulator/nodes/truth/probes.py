@@ -1,7 +1,5 @@
 """The places in a node at which the oracle looks. They only read, and take no virtual time."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """What a reply promises, checked when it leaves the node."""
 
-from __future__ import annotations
-
 from math import inf
 
 from pyredis_cluster.chaos.history import LossWindow

@@ -4,8 +4,6 @@ Each `Claim` says that a new leader must have what some copy had, and quotes the
 Writes that no claim covers may vanish.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from math import inf

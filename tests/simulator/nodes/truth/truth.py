@@ -1,7 +1,5 @@
 """Follow every copy through a run, and fail as soon as one holds, loads or serves what it must not."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from math import inf

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from .cursors import Cursors
 
 
-def _create_cursors(database: Database) -> "Cursors":
+def _create_cursors(database: Database) -> Cursors:
     from .cursors import Cursors
 
     return Cursors(database)

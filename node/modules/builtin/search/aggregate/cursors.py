@@ -33,7 +33,7 @@ class CursorOptions(NamedTuple):
     idle_ms: int = IDLE_MAX_MS
 
     @staticmethod
-    def take(args: Arguments) -> "CursorOptions":
+    def take(args: Arguments) -> CursorOptions:
         """Take `[COUNT count] [MAXIDLE milliseconds]`."""
         page_size, idle_ms = CursorOptions()
         while True:

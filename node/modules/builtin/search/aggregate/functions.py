@@ -47,7 +47,7 @@ def _require_string(value: Value, function: str) -> bytes:
 def _calculate(function: Callable[[float, float], float], left: Value, right: Value) -> float:
     try:
         return function(_require_number(left), _require_number(right))
-    except (ValueError, ZeroDivisionError):
+    except ValueError, ZeroDivisionError:
         return math.nan
 
 
@@ -172,7 +172,7 @@ def _split(value: Value, separators: Value = b",", padding: Value = b" ") -> Val
 def _to_date(seconds: float | None) -> time.struct_time | None:
     try:
         return None if seconds is None else time.gmtime(int(seconds))
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return None
 
 
@@ -197,7 +197,7 @@ def _format_time(value: Value, template: Value = b"%FT%TZ") -> Value:
         return None
     try:
         return encode_text(time.strftime(pattern, date)) or None
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 
@@ -210,7 +210,7 @@ def _parse_time(value: Value, template: Value) -> Value:
         text, pattern = f"1900:{text}", f"%Y:{pattern}"
     try:
         date = time.strptime(text, pattern)
-    except (ValueError, re.error):
+    except ValueError, re.error:
         return None
     return float(calendar.timegm(date) - (date.tm_gmtoff or 0))
 

@@ -3,12 +3,12 @@
 import math
 from collections.abc import Mapping
 from struct import Struct
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from pyredis_cluster.node.modules.api import CommandError, parse_float
 
-Value: TypeAlias = "float | bytes | list[Value] | dict[bytes, Value] | None"
-Properties: TypeAlias = Mapping[bytes, Value]
+type Value = "float | bytes | list[Value] | dict[bytes, Value] | None"
+type Properties = Mapping[bytes, Value]
 
 VALUE_OVERHEAD_BYTES: Final = 48
 MAP_OVERHEAD_BYTES: Final = 192

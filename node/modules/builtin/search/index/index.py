@@ -5,7 +5,7 @@ from array import array
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import takewhile
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 from pyredis_cluster.node.modules.api import SLOT_COUNT, CommandError, Database, NativeMemory, decode_text, encode_text
@@ -18,8 +18,6 @@ from ..documents import Document, IndexingBudget, format_value, read_document
 from ..schema import NUMERIC, Field, Schema
 from .fields import FIELD_INDEXES, FieldIndex, TermIndex, TextIndex, VectorFieldIndex, find_top_frequency, flatten
 from .storage import store, to_array, to_bitmap
-
-F = TypeVar("F", bound=FieldIndex)
 
 
 class Index:
@@ -91,7 +89,7 @@ class Index:
         """The size of the arrays that have a row for each ID."""
         return self.scores.array.nbytes + self.top_frequencies.array.nbytes + self._slots.array.nbytes
 
-    def get_field(self, name: bytes, kind: Callable[..., F]) -> F:
+    def get_field[F: FieldIndex](self, name: bytes, kind: Callable[..., F]) -> F:
         """Return the index of a field, which must be of the class `kind`."""
         field = self.fields[name]
         assert isinstance(kind, type) and isinstance(field, kind)

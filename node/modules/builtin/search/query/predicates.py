@@ -24,7 +24,6 @@ PATTERN_LENGTH_MAX: Final = 1024
 SUBSTITUTED_BYTES_MAX: Final = 16 << 20
 
 _TAG: Final = re.compile(rf"[{{|]({syntax.TAG})", re.DOTALL)
-# Before Python 3.11.5, a possessive group would keep the spaces of its failed last repetition.
 _TRIMMED: Final = re.compile(r"(?:\s*+(?:[^\s\\]+|\\.))*", re.DOTALL | re.ASCII)
 _QUOTED: Final = re.compile(QUOTED, re.DOTALL)
 _RANGE_ARGUMENT: Final = re.compile(r"(?:\(\s*+)?(?:[^\s,(\\]+|\\.)++|\(")

@@ -1,7 +1,5 @@
 """Aggregators. Each block of samples is reduced to statistics by bucket, so a bucket need not fit in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from math import nan
 from typing import Final
@@ -146,7 +144,8 @@ class Table:
                 return np.sqrt(self.compute(aggregator.replace("std", "var")))
             case "last":
                 rows = self._numbers["bucket"].searchsorted(self.buckets, "right")
-                return np.append(self.before[1], self._numbers["last"])[rows]
+                lasts: Array = np.append(self.before[1], self._numbers["last"])[rows]
+                return lasts
         return self._column(aggregator)
 
     def compute_twa(self, from_ms: Array, to_ms: Array) -> Array:
@@ -166,7 +165,8 @@ class Table:
         edges = np.where(head_ms, head_ms * (at_start + first), 0) + np.where(tail_ms, tail_ms * (last + at_end), 0)
         span_ms = head_ms + (last_ms - first_ms) + tail_ms
         means = np.where(span_ms, (self._column("area") + edges / 2) / span_ms, last)
-        return np.where(left < right, means, (at_start + at_end) / 2)
+        result: Array = np.where(left < right, means, (at_start + at_end) / 2)
+        return result
 
     def _column(self, name: str, default: float = nan) -> Array:
         return self._align(self._numbers, name, default)
@@ -177,7 +177,8 @@ class Table:
             return statistics[name]
         rows = known.searchsorted(self.buckets)
         is_known = rows < known.searchsorted(self.buckets, "right")
-        return np.where(is_known, np.append(statistics[name], default)[rows], default)
+        aligned: Array = np.where(is_known, np.append(statistics[name], default)[rows], default)
+        return aligned
 
 
 def _interpolate(left_ms: Array, left: Array, right_ms: Array, right: Array, at_ms: Array) -> Array:

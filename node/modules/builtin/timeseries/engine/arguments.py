@@ -1,7 +1,5 @@
 """The syntax of the TS.* commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, Self

@@ -1,7 +1,5 @@
 """Immutable runs of samples, whose timestamps and values are each compressed with pcodec."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import numpy as np

@@ -7,8 +7,6 @@ Whatever depends on a second key is replicated as one TS._APPLY for each changed
 arithmetic or other keys. A new rule is replicated as TS._LINK with both keys, so that an import sees if it spans slots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from itertools import groupby
 from math import isnan, nan

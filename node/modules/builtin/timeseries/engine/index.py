@@ -1,7 +1,5 @@
 """The index from labels to keys. A node builds it for a database when the first query needs it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Final

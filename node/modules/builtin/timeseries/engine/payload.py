@@ -1,7 +1,5 @@
 """The serialized form of a series, in MessagePack. Everything that is read may come from a client."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """Range queries on one series, and the reduction of several results to one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

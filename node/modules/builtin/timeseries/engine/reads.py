@@ -1,7 +1,5 @@
 """The commands that read one series, and the encoding of samples."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Any, Final

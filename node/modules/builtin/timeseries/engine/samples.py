@@ -1,7 +1,5 @@
 """The samples of one series in time order: sealed chunks, and an open tail."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The cluster-wide commands. Each shard runs a `Scan`, and the node that received the command a `Merger`."""
 
-from __future__ import annotations
-
 from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final, NamedTuple

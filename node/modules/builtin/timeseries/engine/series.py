@@ -1,7 +1,5 @@
 """One time series: its settings, its samples and its side of the compaction rules."""
 
-from __future__ import annotations
-
 from math import isnan
 from sys import getsizeof
 from typing import Final, NamedTuple

@@ -1,16 +1,13 @@
 """Long work as generators of short steps, and the timer that groups those into time slices."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from pyredis_cluster.node.modules.api import CommandError, Context, monotonic
 
 from ..base import TIMEOUT_MS
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 """A computation that yields wherever it can pause, and returns its result."""
 
 _SLICE_S: Final = 0.01
@@ -19,7 +16,7 @@ _ATOMIC_SHARE: Final = 8
 _COMMAND_STEPS_MIN: Final = 32
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Run a computation without a pause."""
     try:
         while True:
@@ -28,7 +25,7 @@ def finish(steps: Steps[T]) -> T:
         return cast(T, stop.value)
 
 
-async def run_in_slices(context: Context, steps: Steps[T]) -> T:
+async def run_in_slices[T](context: Context, steps: Steps[T]) -> T:
     """Run a computation and let other clients run meanwhile. Raise CommandError at the time limit."""
     timer = Timer(context, _COMMAND_STEPS_MIN)
     while True:

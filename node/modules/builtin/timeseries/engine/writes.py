@@ -1,11 +1,9 @@
 """The commands that change a series. A simple append is replicated as a command, with an explicit timestamp."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf, isfinite, isinf, isnan, nan
-from typing import Final, TypeVar
+from typing import Final
 
 from pyredis_cluster.node.modules.api import CommandError, Context, WritableKey, WrongTypeError, monotonic, parse_float
 
@@ -14,8 +12,6 @@ from . import compaction
 from .aggregation import Sample
 from .arguments import AddOptions, AlterOptions, CreateOptions, IncrementOptions, parse_natural, parse_span
 from .series import Series, Settings
-
-T = TypeVar("T")
 
 TIMED_OUT: Final = CommandError("TSDB: the sample was not added within ts.timeout. Send it again, in a smaller batch.")
 REPEATED_NAME_MAX_BYTES: Final = 1024
@@ -115,7 +111,7 @@ class Writer:
         self._position = 0
         self._ends_s = inf
 
-    def watch(self, samples: Iterable[T]) -> Iterator[T]:
+    def watch[T](self, samples: Iterable[T]) -> Iterator[T]:
         """Start the time limit, and yield the command's samples until it is reached.
 
         A write cannot pause, and a primary that it blocked for `cluster-busy-timeout` would be replaced.

@@ -1,7 +1,5 @@
 """Run the differential test for a given time, with and without TLS and the C extension."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import time

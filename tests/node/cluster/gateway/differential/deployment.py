@@ -1,7 +1,5 @@
 """The server processes: a standalone oracle, and two replicated shards with their gateways."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

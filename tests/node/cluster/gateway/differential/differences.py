@@ -1,7 +1,5 @@
 """Which replies may differ between the gateway and a standalone server. All others must be identical."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

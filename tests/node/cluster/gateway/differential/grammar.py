@@ -4,8 +4,6 @@ A command is a string of space-separated words, so that a shrunk example is read
 placeholders for `CONSTANTS`; `$id0` is the ID of client 0.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Check the frames that are not replies: Pub/Sub messages and invalidations, which may arrive late."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict, deque
 

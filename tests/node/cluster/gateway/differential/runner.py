@@ -6,8 +6,6 @@ pipelines, and must produce the recorded replies. Only a command that the gatewa
 oracle.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import select

@@ -1,7 +1,5 @@
 """Scenarios: what several clients send, how they disconnect, and how the cluster changes meanwhile."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from itertools import chain

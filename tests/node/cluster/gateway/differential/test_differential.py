@@ -1,7 +1,5 @@
 """The short run of the differential test."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A raw, non-blocking RESP connection that preserves the exact type and text of every reply."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct
@@ -72,7 +70,7 @@ class Wire:
                 socket.socket.shutdown(self.sock, socket.SHUT_WR)  # SSLSocket.shutdown would stop decrypting.
             elif rest := packet[self.sock.send(packet) :]:
                 self.packets.appendleft(rest)
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             self.packets.appendleft(packet)
         except OSError:
             self.packets.clear()
@@ -86,7 +84,7 @@ class Wire:
             while chunk := self.sock.recv(1 << 16):
                 chunks.append(chunk)
             self.close()
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError:
             pass
         except OSError:
             self.close()

@@ -1,7 +1,5 @@
 """The measured errors of the probabilistic types stay within their bounds."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable

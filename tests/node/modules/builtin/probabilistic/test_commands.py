@@ -1,7 +1,5 @@
 """Replies, limits and replication of the probabilistic types."""
 
-from __future__ import annotations
-
 import gc
 import struct
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Random documents and queries, and their results by brute force. It shares no code with the module."""
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import math

@@ -1,7 +1,5 @@
 """Running FT.* commands on an in-process node."""
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What one document can cost the indexes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

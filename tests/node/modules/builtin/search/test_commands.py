@@ -1,7 +1,5 @@
 """What the generated tests leave out: syntax, options, replies, errors, permissions and the life of an index."""
 
-from __future__ import annotations
-
 import shlex
 import struct
 from typing import Any

@@ -1,7 +1,5 @@
 """Generated queries: against a brute-force scan, across shards, and with malformed input."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 from pathlib import Path

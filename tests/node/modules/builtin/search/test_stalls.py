@@ -1,7 +1,5 @@
 """What a query waits for. Time is virtual: each reading of the clock takes a millisecond."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from itertools import count
 from random import Random

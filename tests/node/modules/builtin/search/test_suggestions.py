@@ -1,7 +1,5 @@
 """Suggestion dictionaries. The conformance tests of value types cover their persistence and replication."""
 
-from __future__ import annotations
-
 import math
 
 from hypothesis import given

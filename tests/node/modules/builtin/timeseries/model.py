@@ -1,7 +1,5 @@
 """A naive model of time series, on dictionaries."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable
 from dataclasses import dataclass, field

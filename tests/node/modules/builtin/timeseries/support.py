@@ -1,7 +1,5 @@
 """Helpers for the tests of time series."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

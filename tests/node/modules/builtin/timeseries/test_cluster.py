@@ -1,7 +1,5 @@
 """Time series across shards, migrations, failovers and restarts."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """How time series interact with the rest of a node."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Generated commands, compared with a model and with copies of the node."""
 
-from __future__ import annotations
-
 import gc
 from contextlib import suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Large writes and queries: their results, and the work that they do without a pause."""
 
-from __future__ import annotations
-
 from itertools import chain, count
 from random import Random
 from unittest.mock import Mock

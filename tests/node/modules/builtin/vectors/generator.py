@@ -1,7 +1,5 @@
 """Random vector set commands and filter expressions."""
 
-from __future__ import annotations
-
 import json
 import struct
 from random import Random

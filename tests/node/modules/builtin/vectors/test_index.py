@@ -1,7 +1,5 @@
 """`VectorIndex` against a brute-force scan."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Replication, payloads and limits of vector sets. tests/interop/test_vector_sets.py compares replies with Redis's."""
 
-from __future__ import annotations
-
 import gc
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """How a drill is declared and run, and the steps that drills share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple

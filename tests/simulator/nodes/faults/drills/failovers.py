@@ -1,7 +1,5 @@
 """Drills of planned and automatic failovers."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 from pyredis_cluster.admin.sentinel import SERVICE_NAME

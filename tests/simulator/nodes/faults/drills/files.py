@@ -1,7 +1,5 @@
 """Drills of snapshots and the AOF."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Drills of a cluster's members and its catalog."""
 
-from __future__ import annotations
-
 import signal
 from itertools import product
 

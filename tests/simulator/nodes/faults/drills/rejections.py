@@ -1,7 +1,5 @@
 """Drills of what a node must reject: an operator's slips, a faulty migration source, and forged datagrams."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace

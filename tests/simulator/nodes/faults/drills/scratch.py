@@ -1,7 +1,5 @@
 """Drills on standalone servers of their own, which may flush or lose data. Each drill predicts their replies."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Drills of slot migrations and assignments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial

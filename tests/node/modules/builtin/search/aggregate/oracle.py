@@ -1,7 +1,5 @@
 """Random documents and pipelines, with the rows that a direct computation gives."""
 
-from __future__ import annotations
-
 import math
 import statistics
 import struct

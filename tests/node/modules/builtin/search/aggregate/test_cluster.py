@@ -1,7 +1,5 @@
 """Aggregations, hybrid queries and cursors across three shards."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, nullcontext

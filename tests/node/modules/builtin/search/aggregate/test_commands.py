@@ -1,7 +1,5 @@
 """FT.AGGREGATE, FT.HYBRID and FT.CURSOR on one node."""
 
-from __future__ import annotations
-
 import gc
 from itertools import chain
 from random import Random

@@ -1,7 +1,5 @@
 """The expression language."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from itertools import product
