@@ -15,7 +15,7 @@ from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode,
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import drop_moves
-from .ownership.key_migration import ANY_SLOT, MOVING_ELSEWHERE
+from .ownership.key_migration import ANY_SLOT
 
 SETSLOT_ON_REPLICA = "SETSLOT only with masters"
 """The tools recognize this error of Redis by its words."""
@@ -88,11 +88,27 @@ def require_unneeded(core: ClusterCore, node_id: str, now_ms: float, *, allows_m
     node = core.nodes.get(node_id)
     if node is None or node in (core.myself, core.my_primary()) or core.config.allow_data_loss:
         return
+    if _would_break_tie(core, node):
+        raise AnswerPending(
+            f"FORGET of node {node.id} would let this half of the cluster replace a primary that may still serve the "
+            "other half. If the other half is stopped for good, use CONFIG SET cluster-allow-data-loss yes"
+        )
     if not node.failed and (reason := _describe_need(core, node, allows_majority_loss=allows_majority_loss)):
         raise AnswerPending(
             f"FORGET would remove node {node.id} from the whole cluster, but {reason}, "
             "or use CONFIG SET cluster-allow-data-loss yes"
         )
+
+
+def _would_break_tie(core: ClusterCore, node: ClusterNode) -> bool:
+    # 1. The cluster splits evenly, so primary A keeps serving. 2. The other half removes a silent voter. 3. That half
+    # is now a majority, and elects A's replica. In sync mode, A could not commit a write without that replica.
+    voters = core.view.voter_ids()
+    silent = {each.id: each for each in voters.values() if each.failed or each.suspected}
+    if core.durability.is_sync or node.id not in silent or 2 * len(silent) != len(voters):
+        return False
+    primaries = (silent.get(each.primary_id) for each in voters.values() if each.id not in silent)
+    return any(primary is not None and primary.owned for primary in primaries)
 
 
 def _describe_need(core: ClusterCore, node: ClusterNode, *, allows_majority_loss: bool) -> str:
@@ -128,10 +144,10 @@ def require_no_imported_keys(core: ClusterCore, node_id: str, now_ms: float) -> 
         return
     if node.failed or node.suspected:
         return
-    keys = core.key_migration.count_keys_at(node, ANY_SLOT)
-    if keys is None:
+    count = core.key_migration.count_keys_at(node, ANY_SLOT)
+    if count is None:
         raise AnswerPending(f"Node {node.id} has not confirmed that it is empty, try again later")
-    if keys:
+    if keys := count.keys:
         raise ClusterError(f"Node {node.id} still holds {keys} keys. Move them with `pyredis-cluster fix`, or stop it")
 
 
@@ -426,12 +442,12 @@ def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> No
         may_have_keys = node is not core.myself and (claimed | node.owned) >> slot & 1
         if not may_have_keys or node.failed:
             continue
-        keys = core.key_migration.count_keys_at(node, slot)
-        if keys is None:
+        count = core.key_migration.count_keys_at(node, slot)
+        if count is None:
             raise AnswerPending(f"Node {node.id} has not confirmed that hash slot {slot} is empty, try again later")
-        if keys == MOVING_ELSEWHERE:
+        if count.is_moving_elsewhere:
             raise ClusterError(f"Can't take hashslot {slot} while node {node.id} is migrating it to another node")
-        if keys:
+        if keys := count.keys:
             raise ClusterError(
                 f"Can't take hashslot {slot} while node {node.id} still holds {keys} keys for it. Migrate the keys of "
                 "all databases, for example with `pyredis-cluster fix`"

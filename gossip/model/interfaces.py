@@ -69,6 +69,10 @@ class LocalReplication(ABC):
     def is_handing_off(self) -> bool:
         """Return whether a migration target may be claiming slots of this node right now."""
 
+    def has_stranded_keys(self) -> bool:
+        """Return whether there are keys that no handoff is moving, and of which no other copy is known."""
+        return False
+
     @abstractmethod
     def open_slots(self) -> dict[int, OpenSlot]:
         """Return the slots that the data marks as migrating or importing."""

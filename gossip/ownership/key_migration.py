@@ -6,7 +6,7 @@ has none, and keeps claiming it until the source has released it.
 """
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from ..detection.cluster_state import Health
 from ..model import slot_set
@@ -23,10 +23,16 @@ from .slot_handoff import SlotHandoff
 
 ANY_SLOT: Final = SLOT_COUNT
 """Asks for the number of keys in all slots."""
-MOVING_ELSEWHERE: Final = 2**48
-"""The answer in place of a number of keys, if the slot is migrating to a third shard, which may have its keys."""
 REPEAT_MS: Final = 50.0
 QUERY_TIMEOUT_MS: Final = 1000.0
+
+
+class KeyCount(NamedTuple):
+    """Another node's answer about a slot, or about all slots."""
+
+    keys: int
+    is_moving_elsewhere: bool
+    """Whether the slot is migrating to a third shard, which may have more of its keys."""
 
 
 @dataclass(slots=True)
@@ -36,7 +42,7 @@ class _Query:
     nonce: int
     expires_at_ms: float
     repeat_at_ms: float
-    keys: int | None = None
+    answer: KeyCount | None = None
 
 
 class KeyMigration:
@@ -69,7 +75,7 @@ class KeyMigration:
 
     # Before the claim
 
-    def count_keys_at(self, owner: ClusterNode, slot: int) -> int | None:
+    def count_keys_at(self, owner: ClusterNode, slot: int) -> KeyCount | None:
         """Return how many keys `owner` has in a slot or ANY_SLOT, in all databases, or None if it has not answered yet.
 
         Poll regularly and after `KeysCounted`. Each answer is returned once.
@@ -80,27 +86,29 @@ class KeyMigration:
             expires_at_ms = self._clock.now_ms + self._clock.stretch_ms(QUERY_TIMEOUT_MS)
             query = _Query(self._rng.getrandbits(32), expires_at_ms, self._clock.now_ms)
             self._queries[owner, slot] = query
-        if query.keys is not None:
+        if query.answer is not None:
             del self._queries[owner, slot]
         elif self._clock.now_ms >= query.repeat_at_ms:
             query.repeat_at_ms = self._clock.now_ms + REPEAT_MS
             self._outbox.send_to(owner, Kind.KEYS_REQUEST, (slot, query.nonce))
-        return query.keys
+        return query.answer
 
     def on_request(self, sender: ClusterNode, message: Message) -> None:
         slot, nonce = message.body
         if not self._replication.loading():
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
             target = self._slot_map.migrating.get(slot)
-            if target is not None and not target.failed and target.record.shard_id != sender.record.shard_id:
-                keys = MOVING_ELSEWHERE
-            self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
+            is_moving_elsewhere = (
+                target is not None and not target.failed and target.record.shard_id != sender.record.shard_id
+            )
+            self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys, is_moving_elsewhere))
 
     def on_answer(self, sender: ClusterNode, message: Message) -> None:
-        slot, nonce, keys = message.body
+        slot, nonce, keys, is_moving_elsewhere = message.body
         query = self._queries.get((sender, slot))
         if query is not None and query.nonce == nonce:
-            query.keys, query.expires_at_ms = keys, self._clock.now_ms + QUERY_TIMEOUT_MS
+            query.answer = KeyCount(keys, is_moving_elsewhere)
+            query.expires_at_ms = self._clock.now_ms + QUERY_TIMEOUT_MS
             self._outbox.emit(KeysCounted())
 
     # After the claim

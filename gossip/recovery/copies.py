@@ -109,7 +109,8 @@ class Copies:
         """Return whether this copy's writes are known to be on its primary, or on the target of its last slots."""
         primary = self._view.my_primary()
         if primary is None:
-            return self._replication.is_handing_off()
+            # 1. A has stranded keys. 2. A hands off its last slots, and follows their target, which lacks those keys.
+            return self._replication.is_handing_off() and not self._replication.has_stranded_keys()
         is_recent = self._clock.now_ms - primary.copy_at_ms < self._config.absence_max_ms
         if primary.copy is None or not _is_answering(primary) or not is_recent:
             return False
@@ -134,10 +135,6 @@ class Copies:
         the release holds only while the same process keeps answering.
         """
         return self._keeper is not None and self._keeper[0].boot == self._keeper[1] and _is_answering(self._keeper[0])
-
-    def withdraw_release(self) -> None:
-        """Record that this copy also has keys that the keeper lacks."""
-        self._keeper = None
 
     def on_aof_changed(self, *, has_aof: bool) -> None:
         self.has_aof = has_aof

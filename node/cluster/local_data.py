@@ -1,12 +1,23 @@
 """What the cluster core may ask about this node's data."""
 
 from collections.abc import Callable
+from typing import Protocol
 
 from pyredis_cluster.gossip.model.interfaces import LocalReplication, OpenSlot
 
 from ..execution.context import NodeContext
 from ..replication.replication import Replication
 from .driver import CoreDriver
+
+
+class Handoffs(Protocol):
+    """What the cluster core needs to know about outgoing slot migrations."""
+
+    @property
+    def is_handing_off(self) -> bool: ...
+
+    @property
+    def has_stranded_keys(self) -> bool: ...
 
 
 class LocalData(LocalReplication):
@@ -16,12 +27,12 @@ class LocalData(LocalReplication):
         has_loaded: Whether the load at startup has ended.
     """
 
-    def __init__(self, context: NodeContext, replication: Replication, is_handing_off: Callable[[], bool]) -> None:
+    def __init__(self, context: NodeContext, replication: Replication, get_handoffs: Callable[[], Handoffs]) -> None:
         self.has_loaded = False
         self._context = context
         self._journal = context.journal
         self._replication = replication
-        self._is_handing_off = is_handing_off
+        self._get_handoffs = get_handoffs
 
     def offset(self) -> int:
         return self._replication.offset
@@ -37,7 +48,11 @@ class LocalData(LocalReplication):
         return self._replication.link_up
 
     def is_handing_off(self) -> bool:
-        return self.has_loaded and self._is_handing_off()  # The core may ask before the migrations exist.
+        # The core may ask before the migrations exist.
+        return self.has_loaded and self._get_handoffs().is_handing_off
+
+    def has_stranded_keys(self) -> bool:
+        return self._get_handoffs().has_stranded_keys
 
     def open_slots(self) -> dict[int, OpenSlot]:
         return self._journal.open_slots.by_slot

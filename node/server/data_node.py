@@ -247,7 +247,7 @@ class DataNode(Server):
 
     def _create_cluster(self, store: CatalogStore, settings: SharedSettings) -> None:
         context, blocking, dispatcher, replication = self.context, self.blocking, self.dispatcher, self.replication
-        data = LocalData(context, replication, lambda: self.migrations.is_handing_off)
+        data = LocalData(context, replication, lambda: self.migrations)
         driver, streams = self._create_bus(data, store)
         core = driver.core
         router = ClusterRouter(context, blocking, dispatcher, core, self.pubsub, self.tracking, self.keyspace_listeners)

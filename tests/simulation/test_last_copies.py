@@ -11,7 +11,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.errors import NodeRefused
 
-from tests.simulator.nodes.script import run_inside, settle, wait_for
+from tests.simulator.nodes.script import read_set_aside, run_inside, settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.processes import wait_until
 from tests.support.simulated import simulated
@@ -20,10 +20,6 @@ from tests.support.simulated_processes import SimulatedProcesses, SimulatedServe
 pytestmark = pytest.mark.exhaustive
 
 NO_FAILOVER = {"cluster-replica-no-failover": "yes"}
-
-
-def list_set_aside(node: Node) -> list[bytes]:
-    return [bytes(file.data) for name, file in node.machine.disk.root.walk() if name.startswith("set-aside-")]
 
 
 def write_to_shard(world: World) -> list[Node]:
@@ -51,11 +47,11 @@ def test_removed_replica_sets_its_keys_aside_unless_its_primary_has_them(
 ) -> None:
     primary, _, _, last, spare = write_to_shard(world)
     remove(world, spare)
-    assert spare.call("DBSIZE") == 0 and not list_set_aside(spare)
+    assert spare.call("DBSIZE") == 0 and not read_set_aside(spare)
     stop_primary(world, primary)
     remove(world, last, Risk.DATA, Risk.MAJORITY)
     assert last.call("DBSIZE") == 0
-    (copy,) = list_set_aside(last)
+    (copy,) = read_set_aside(last)
     assert b"precious" in copy
 
 
@@ -69,7 +65,7 @@ def test_reset_changes_nothing_if_the_last_copy_cannot_be_set_aside(world: World
     assert replica.call("DBSIZE") == 1 and len(replica.core.nodes) == 3
     replica.machine.disk.free_bytes = free_bytes
     replica.call("CLUSTER", "RESET")
-    assert b"precious" in list_set_aside(replica)[0]
+    assert b"precious" in read_set_aside(replica)[0]
 
 
 @pytest.mark.parametrize("is_sync", [False, True])

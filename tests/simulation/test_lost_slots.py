@@ -6,15 +6,11 @@ import pytest
 from pyredis_cluster.gossip.model.slot_set import ranges
 from pyredis_cluster.gossip.model.slots import key_slot
 
-from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.script import read_set_aside, settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
 SLOT = key_slot(b"b")
-
-
-def read_copies(node: Node) -> list[bytes]:
-    return [bytes(file.data) for name, file in node.machine.disk.root.walk() if name.startswith("set-aside-")]
 
 
 def count_keys(node: Node) -> int:
@@ -52,7 +48,7 @@ def test_keys_of_a_slot_that_is_taken_by_force_are_set_aside(world: World, persi
     owner.call("SET", "c", "still served")
     take_by_force(taker, SLOT)
     wait_for(world, lambda: count_keys(owner) == 1)
-    (copy,) = read_copies(owner)
+    (copy,) = read_set_aside(owner)
     assert b"precious" in copy and b"still served" not in copy
     assert b"set-aside-slots-" in owner.call("INFO", "cluster")
 
@@ -71,7 +67,7 @@ def test_stranded_keys_are_set_aside(world: World, event: str) -> None:
     else:
         replica.call("CLUSTER", "FAILOVER")
     wait_for(world, lambda: count_keys(replica) == 0)
-    assert any(b"precious" in copy for node in (target, replica) for copy in read_copies(node))
+    assert any(b"precious" in copy for node in (target, replica) for copy in read_set_aside(node))
 
 
 @simulated(topology="cluster", shards=2, replicas=0)
@@ -84,7 +80,7 @@ def test_keys_stay_until_they_can_be_set_aside(world: World) -> None:
     assert count_keys(owner) == 1 and b"cluster_set_aside_error:\r\n" not in owner.call("INFO", "cluster")
     owner.machine.can_fork = True
     wait_for(world, lambda: count_keys(owner) == 0)
-    assert b"precious" in read_copies(owner)[0] and b"cluster_set_aside_error:\r\n" in owner.call("INFO", "cluster")
+    assert b"precious" in read_set_aside(owner)[0] and b"cluster_set_aside_error:\r\n" in owner.call("INFO", "cluster")
 
 
 @simulated(topology="cluster", shards=2, replicas=0)
@@ -98,7 +94,7 @@ def test_slots_that_are_taken_one_by_one_share_a_few_copies(world: World) -> Non
         take_by_force(taker, slot)
         world.scheduler.sleep(0.2)
     wait_for(world, lambda: count_keys(owner) == 0)
-    saved = b"".join(read_copies(owner))
+    saved = b"".join(read_set_aside(owner))
     assert [key for key in keys if key not in saved] == []
 
 
@@ -110,7 +106,7 @@ def test_migration_sets_nothing_aside(world: World, is_sync: bool) -> None:
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", target.core.myself.id)
     wait_for(world, lambda: count_keys(source) == 0)
     world.scheduler.sleep(1)
-    assert not any(map(read_copies, world.nodes))
+    assert not any(map(read_set_aside, world.nodes))
 
 
 @pytest.mark.parametrize("slot_was", ["taken", "stranded", "empty"])
@@ -131,4 +127,4 @@ def test_primary_that_hands_off_its_last_slots_sets_its_other_keys_aside(world: 
     bounds = itertools.chain.from_iterable(ranges(leaving.core.myself.owned))
     leaving.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", staying.core.myself.id)
     wait_for(world, lambda: leaving.data.replication.link_up)
-    assert [b"precious" in copy for copy in read_copies(leaving)] == [True] * (slot_was != "empty")
+    assert [b"precious" in copy for copy in read_set_aside(leaving)] == [True] * (slot_was != "empty")

@@ -1,13 +1,14 @@
 """One slip by an operator costs no cluster. tests/cluster/apply has the slips with `apply`."""
 
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
-from pyredis_cluster.admin.topology import read_topology
+from pyredis_cluster.admin.topology import Topology, read_topology
 from pyredis_cluster.diagnostics.check import plan_repairs
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.resharding.fix import fix_slots
@@ -27,6 +28,26 @@ def start_empty_node(world: World) -> Node:
     return node
 
 
+@contextmanager
+def before_forget(action: Callable[[], None]) -> Iterator[None]:
+    """Run `action` whenever a tool has made its checks, and is about to send CLUSTER FORGET."""
+    call = AdminConnection.call
+
+    def call_late(connection: AdminConnection, *args: object, **options: object) -> object:
+        if args[:2] == ("CLUSTER", "FORGET"):
+            action()
+        return call(connection, *args, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AdminConnection, "call", call_late)
+        yield
+
+
+def promote(world: World, replica: Node, *, seen_by: Node) -> None:
+    replica.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: seen_by.core.nodes[replica.core.myself.id].owned)
+
+
 @pytest.mark.parametrize("will_stop", [False, True])
 @pytest.mark.parametrize("is_sync", [False, True])
 @pytest.mark.parametrize("keys", [0, 1])
@@ -37,25 +58,17 @@ def test_del_node_spares_a_replica_that_has_just_been_promoted(
 ) -> None:
     # FORGET goes to the primary with the lowest ID.
     (other, _), (primary, replica) = sorted(world.list_shards(), key=lambda shard: shard[0].core.myself.id)
-    call = AdminConnection.call
 
-    def promote() -> None:
-        replica.call("CLUSTER", "FAILOVER")
-        wait_for(world, lambda: other.core.nodes[replica.core.myself.id].owned)
-
-    def call_late(connection: AdminConnection, *args: object, **options: object) -> object:
-        if args[:2] == ("CLUSTER", "FORGET"):
-            promote()
+    def promote_late() -> None:
+        if noticed_by != "tool":
+            promote(world, replica, seen_by=other)
             other.core.config.allow_data_loss = noticed_by == "replica"  # As if the claim were still on its way.
-        return call(connection, *args, **options)
 
     if keys:
         primary.call("SET", "b" if primary.core.myself.owned & 1 else "a", "kept")
-    with read_topology([other.address], world.access) as topology, pytest.MonkeyPatch.context() as patch:
+    with read_topology([other.address], world.access) as topology, before_forget(promote_late):
         if noticed_by == "tool":
-            promote()
-        else:
-            patch.setattr(AdminConnection, "call", call_late)
+            promote(world, replica, seen_by=other)
         with pytest.raises(OperatorError, match=r"slots|only copy"):
             forget_node(topology, replica.core.myself.id, will_stop=will_stop)
     settle(world)
@@ -83,21 +96,12 @@ def test_del_node_keeps_the_majority(world: World) -> None:
 @in_two_shards
 def test_majority_flag_does_not_remove_a_promoted_replica(world: World, is_sync: bool) -> None:
     (other, _), (_, replica) = sorted(world.list_shards(), key=lambda shard: shard[0].core.myself.id)
-    call = AdminConnection.call
-
-    def call_late(connection: AdminConnection, *args: object, **options: object) -> object:
-        if args[:2] != ("CLUSTER", "FORGET"):
-            return call(connection, *args, **options)
-        replica.call("CLUSTER", "FAILOVER")
-        wait_for(world, lambda: other.core.nodes[replica.core.myself.id].owned)
-        with pytest.raises(NodeRefused, match=r"slots|only copy") as refusal:
-            call(connection, *args, **options)
-        raise refusal.value
-
-    with read_topology([other.address], world.access) as topology, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(AdminConnection, "call", call_late)
-        with pytest.raises(NodeRefused):
-            forget_node(topology, replica.core.myself.id, allowed={Risk.MAJORITY})
+    with (
+        read_topology([other.address], world.access) as topology,
+        before_forget(partial(promote, world, replica, seen_by=other)),
+        pytest.raises(NodeRefused, match=r"FORGET would remove .* slots|only copy"),
+    ):
+        forget_node(topology, replica.core.myself.id, allowed={Risk.MAJORITY})
 
 
 @in_two_shards
@@ -112,6 +116,28 @@ def test_node_in_a_minority_forgets_an_owner_only_if_data_loss_is_allowed(world:
         alone.call("CLUSTER", "FORGET", owner_id)
     alone.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
     alone.call("CLUSTER", "FORGET", owner_id)
+
+
+@pytest.mark.parametrize("by", ["tool", "command"])
+@simulated(topology="cluster", shards=3, replicas=1, directives={"cluster-replica-validity-factor": "0"})
+def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World, by: str) -> None:
+    (serving, successor), (near, near_replica), (far, leaving) = world.list_shards()
+    half, leaving_id = [successor, near, near_replica], leaving.core.myself.id
+    with world.partition([serving, far, leaving]):
+        wait_for(world, lambda: sum(each.suspected for each in near.core.nodes.values()) == len(half))
+        if by == "tool":
+            with read_topology([near.address], world.access) as topology:
+                reachable = {node.core.myself.id: topology.members[node.core.myself.id] for node in half}
+                with pytest.raises(LossRefused, match="half of the voters"):
+                    forget_node(Topology(reachable), leaving_id)
+        else:
+            with pytest.raises(NodeRefused, match="this half of the cluster"):
+                near.call("CLUSTER", "FORGET", leaving_id, timeout_ms=10_000)
+        world.scheduler.sleep(1)
+        assert successor.data.state.is_replica
+        near.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
+        near.call("CLUSTER", "FORGET", leaving_id)
+        wait_for(world, lambda: not successor.data.state.is_replica)
 
 
 def remove_dead_owner(world: World) -> list[Node]:
@@ -155,20 +181,17 @@ def test_two_removals_at_once_keep_the_majority(world: World) -> None:
     primary, _, *running, stopped = world.nodes
     stopped.machine.cut_power()
     wait_for(world, lambda: primary.core.view.failed)
-    call, checked = AdminConnection.call, []
+    checked = []
 
-    def call_together(connection: AdminConnection, *args: object, **options: object) -> object:
-        if args[:2] == ("CLUSTER", "FORGET"):
-            checked.append(args)
-            wait_for(world, lambda: len(checked) == 2)
-        return call(connection, *args, **options)
+    def await_other_tool() -> None:
+        checked.append(True)
+        wait_for(world, lambda: len(checked) == 2)
 
     def remove(node: Node) -> None:
         with read_topology([node.address], world.access) as topology, suppress(NodeRefused):
             forget_node(topology, node.core.myself.id)
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(AdminConnection, "call", call_together)
+    with before_forget(await_other_tool):
         for thread in [world.operator.spawn("del-node", partial(remove, node)) for node in running]:
             thread.join()
     assert primary.core.health.ok and len(primary.core.nodes) == 4

@@ -255,6 +255,12 @@ class Migrations:
         """Whether a target may be claiming slots of this node right now."""
         return any(job.state is JobState.HANDOFF for job in self._pausing)
 
+    @property
+    def has_stranded_keys(self) -> bool:
+        """Whether a slot outside the current handoffs has keys that may exist nowhere else."""
+        moving = {slot for job in self._pausing if job.state is JobState.HANDOFF for slot in job.slots}
+        return not all(slot in moving or self.purge.has_copy(slot) for slot in self._keyspace.list_used_slots())
+
     def on_slot_map_changed(self) -> None:
         """Resume writes and waiting claims if the claimed slots have been released."""
         self._requests.update()
@@ -491,15 +497,11 @@ class Migrations:
 
     def abort_for_role_change(self, reason: str) -> None:
         """End all jobs that can still be ended, because this node's role is changing."""
-        moved = self._find_handed_off_slots()
         for outgoing in self._outgoing_to_end():
             if outgoing.job.state is not JobState.HANDOFF or self._state.is_replica:
                 outgoing.fail(reason)
         self._abort_incoming(reason)
         if self._state.is_replica:
-            # 1. A has stranded keys. 2. A hands off its last slots, and follows their target, which lacks those keys.
-            if moved and not all(map(self.purge.has_copy, {*self._keyspace.list_used_slots()} - moved)):
-                self.cluster.core.copies.withdraw_release()
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
             self._tracked.clear()

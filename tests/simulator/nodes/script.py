@@ -69,3 +69,8 @@ def run_inside(world: World, node: Node, action: Callable[[], object]) -> object
     node.data.cron.append(lambda: None if results else results.append(action()))
     wait_for(world, lambda: results)
     return results[0]
+
+
+def read_set_aside(node: Node) -> list[bytes]:
+    """Return the content of each file that a node has set aside."""
+    return [bytes(file.data) for name, file in node.machine.disk.root.walk() if name.startswith("set-aside-")]
