@@ -1,5 +1,7 @@
 """The base class of the blocking and async clients."""
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence

@@ -1,5 +1,7 @@
 """The base class of the blocking and async pipelines."""
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 from collections.abc import Callable, Mapping, Sequence
 from textwrap import shorten
 from typing import TYPE_CHECKING, Any, Final

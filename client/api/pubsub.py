@@ -1,5 +1,7 @@
 """The base class of the blocking and async subscribers."""
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from math import inf

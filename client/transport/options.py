@@ -1,5 +1,7 @@
 """Client options, their defaults, and URL and address parsing."""
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 import codecs
 import socket
 import ssl as tls_module

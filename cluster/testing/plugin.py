@@ -4,6 +4,8 @@ pytest loads this module in every project that has the package installed, so it 
 uses a fixture.
 """
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 import inspect
 import os
 import re

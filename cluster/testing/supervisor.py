@@ -7,6 +7,8 @@ built-in modules underneath `os` and `socket`, which test tools leave alone.
 Each call has a socket pair of its own, so threads and forked children can call at the same time.
 """
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 import _socket
 import atexit
 import os

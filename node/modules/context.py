@@ -1,5 +1,7 @@
 """The `Context` through which a module's command reaches the node and the cluster."""
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final

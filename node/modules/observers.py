@@ -3,6 +3,8 @@
 Derived state is never saved or replicated. Whenever it may be wrong, the observer is discarded and a new one starts.
 """
 
+from __future__ import annotations  # So that `inspect` can read annotations with type-only imports.
+
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from types import MappingProxyType

@@ -1,5 +1,6 @@
 """The package's exports and what importing it loads."""
 
+import inspect
 import subprocess
 import sys
 from dataclasses import fields
@@ -30,6 +31,14 @@ def test_public_classes_and_their_own_methods_have_docstrings(package: ModuleTyp
                 if not name.startswith("_") and isinstance(member, FunctionType | property | classmethod):
                     is_overridden_in_c = isinstance(getattr(member, "__func__", None), BuiltinFunctionType)
                     assert member.__doc__ or is_overridden_in_c, f"{base.__name__}.{name}"
+
+
+@pytest.mark.parametrize("package", [pyredis_cluster, recipes, testing, modules])
+def test_public_signatures_can_be_inspected(package: ModuleType) -> None:
+    for each in (getattr(package, name) for name in package.__all__):
+        for _, member in inspect.getmembers_static(each) if isinstance(each, type) else [("", each)]:
+            if isinstance(member, FunctionType):
+                inspect.signature(member)  # Evaluates the annotations.
 
 
 def test_an_unknown_name_is_an_attribute_error() -> None:

@@ -8,7 +8,7 @@ import pytest
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
-from pyredis_cluster.admin.topology import Topology, read_topology
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.diagnostics.check import plan_repairs
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.resharding.fix import fix_slots
@@ -126,10 +126,13 @@ def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World,
     with world.partition([serving, far, leaving]):
         wait_for(world, lambda: sum(each.suspected for each in near.core.nodes.values()) == len(half))
         if by == "tool":
-            with read_topology([near.address], world.access) as topology:
-                reachable = {node.core.myself.id: topology.members[node.core.myself.id] for node in half}
-                with pytest.raises(LossRefused, match="half of the voters"):
-                    forget_node(Topology(reachable), leaving_id)
+            for node in (serving, far, leaving):  # The partition does not separate the tool from them.
+                node.machine.cut_power()
+            with (
+                read_topology([near.address], world.access) as topology,
+                pytest.raises(LossRefused, match="half of the voters"),
+            ):
+                forget_node(topology, leaving_id)
         else:
             with pytest.raises(NodeRefused, match="this half of the cluster"):
                 near.call("CLUSTER", "FORGET", leaving_id, timeout_ms=10_000)

@@ -175,6 +175,8 @@ class _Evaluation:
     def _test(self, expression: Any, current: Match) -> bool:
         self._budget.spend(1)
         kind = type(expression)
+        if kind is expressions.GroupExpression:
+            return self._test(expression.expr, current)
         if kind is expressions.PrefixExpression:
             return not self._test(expression.right, current)
         if kind is not expressions.InfixExpression:
@@ -198,6 +200,8 @@ class _Evaluation:
         if kind in (expressions.RelativeFilterQuery, expressions.RootFilterQuery):
             matches = self._find(expression, current)
             return matches[0].value if len(matches) == 1 else ABSENT
+        if kind is expressions.GroupExpression:
+            return self._evaluate(expression.expr, current)
         if kind is expressions.FunctionExtension:
             return self._call(expression.name, expression.args, current)
         if kind in (expressions.PrefixExpression, expressions.InfixExpression):
