@@ -204,4 +204,4 @@ build/kubernetes/bin/helm:
 		'kubernetes-server=1.34' 'kubernetes-helm=4.2' etcd
 
 build/pythons/%/bin/python:
-	micromamba create --yes --quiet --prefix "$$PWD/build/pythons/$*" --channel conda-forge 'python=$*' python-gil pip
+	micromamba create --yes --quiet --prefix "$$PWD/build/pythons/$*" --channel conda-forge 'python=$*.*=*_cp$(subst .,,$*)' pip

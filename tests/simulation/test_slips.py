@@ -121,8 +121,8 @@ def test_node_in_a_minority_forgets_an_owner_only_if_data_loss_is_allowed(world:
 @pytest.mark.parametrize("by", ["tool", "command"])
 @simulated(topology="cluster", shards=3, replicas=1, directives={"cluster-replica-validity-factor": "0"})
 def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World, by: str) -> None:
-    (serving, successor), (near, near_replica), (far, leaving) = world.list_shards()
-    half, leaving_id = [successor, near, near_replica], leaving.core.myself.id
+    (serving, successor), (near, leaving), (far, far_replica) = world.list_shards()
+    half, leaving_id = [successor, near, far_replica], leaving.core.myself.id
     with world.partition([serving, far, leaving]):
         wait_for(world, lambda: sum(each.suspected for each in near.core.nodes.values()) == len(half))
         if by == "tool":
