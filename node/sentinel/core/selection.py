@@ -81,7 +81,13 @@ def _is_stray(group: Group, node: DataServer, history: Lineage) -> bool:
     """Return whether a replica has left `history` because it was detached, or because it restarted as a primary."""
     reached, own = node.report.lineage.split(history)
     has_restarted = node is not group.primary and node.report.is_primary and has_cause(own[:1], Cause.START)
-    return reached > 0 and (has_cause(own[:1], Cause.MANUAL) or has_restarted)
+    return _was_detached(node, history) or (reached > 0 and has_restarted)
+
+
+def _was_detached(node: DataServer, history: Lineage) -> bool:
+    """Return whether a server's data has left `history` through REPLICAOF NO ONE."""
+    reached, own = node.report.lineage.split(history)
+    return reached > 0 and has_cause(own[:1], Cause.MANUAL)
 
 
 def _is_up(node: DataServer) -> bool:
@@ -259,8 +265,10 @@ def _is_in_use(group: Group, node: DataServer, rival: DataServer) -> bool:
     is_following = node.follows(group.primary) and report.link_down_ms >= 0 and not is_outlasted
     # A demoted stray follows the primary too, but what it has beyond the rival is its own.
     splits = map(report.lineage.split, (group.primary.report.lineage, group.served))
-    was_detached = any(reached > 0 and has_cause(own, Cause.MANUAL) for reached, own in splits)
-    return is_following and not was_detached and report.offset > report.lineage.find_shared_offset(rival.report.lineage)
+    has_own_writes = any(reached > 0 and has_cause(own, Cause.MANUAL) for reached, own in splits)
+    return (
+        is_following and not has_own_writes and report.offset > report.lineage.find_shared_offset(rival.report.lineage)
+    )
 
 
 def _measure_without_strays(group: Group, node: DataServer, rival: DataServer) -> int:
@@ -270,7 +278,7 @@ def _measure_without_strays(group: Group, node: DataServer, rival: DataServer) -
     reached, own = report.lineage.split(rival.report.lineage)
     # A primary that starts as a replica begins no branch, so a start that has dropped the rival's writes is a stray's.
     has_dropped_writes = has_cause(own[:1], Cause.START) and rival.report.lineage.split(report.lineage)[0] > reached
-    if reached and (has_cause(own[:1], Cause.MANUAL) or (has_dropped_writes and _has_lost_role(group.primary))):
+    if _was_detached(node, rival.report.lineage) or (reached and has_dropped_writes and _has_lost_role(group.primary)):
         return reached
     others = [each.report for each in _list_reporting(group) if each is not group.primary]
     strays = {each.replid: each.inherited_offset for each in others if each.is_primary and each.lineage.has_restarted}
