@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 
 from . import checks
+from .machine.disk import File
 from .run import create_world
 from .settings import SHORT_TIMES, Persistence, SentinelSettings, Settings, Topology
 from .world import Node, World
@@ -73,4 +74,5 @@ def run_inside(world: World, node: Node, action: Callable[[], object]) -> object
 
 def read_set_aside(node: Node) -> list[bytes]:
     """Return the content of each file that a node has set aside."""
-    return [bytes(file.data) for name, file in node.machine.disk.root.walk() if name.startswith("set-aside-")]
+    entries = node.machine.disk.root.walk()
+    return [bytes(file.data) for name, file in entries if name.startswith("set-aside-") and isinstance(file, File)]
