@@ -206,6 +206,8 @@ class _Parser:
             if not re.fullmatch(r"[^\s\0]+", word):
                 raise PlanError(f"{where}: it must not be empty or contain whitespace")
         rules = _require(f"{key}.rules", user.get("rules"), str).split()
+        if "password" in user and (clearing := {"nopass", "resetpass", "reset"} & {*map(str.lower, rules)}):
+            raise PlanError(f"{key}.rules: `{min(clearing)}` would discard the user's password")
         return " ".join(["user", " >".join(words.values()), "on", *rules])
 
     def _resolve(self, key: str, value: object) -> str:

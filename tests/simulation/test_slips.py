@@ -118,13 +118,14 @@ def test_node_in_a_minority_forgets_an_owner_only_if_data_loss_is_allowed(world:
     alone.call("CLUSTER", "FORGET", owner_id)
 
 
-@pytest.mark.parametrize("by", ["tool", "command"])
+@pytest.mark.parametrize("by", ["tool", "command", "early command"])
 @simulated(topology="cluster", shards=3, replicas=1, directives={"cluster-replica-validity-factor": "0"})
 def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World, by: str) -> None:
     (serving, successor), (near, leaving), (far, far_replica) = world.list_shards()
     half, leaving_id = [successor, near, far_replica], leaving.core.myself.id
     with world.partition([serving, far, leaving]):
-        wait_for(world, lambda: sum(each.suspected for each in near.core.nodes.values()) == len(half))
+        if by != "early command":
+            wait_for(world, lambda: sum(each.suspected for each in near.core.nodes.values()) == len(half))
         if by == "tool":
             for node in (serving, far, leaving):  # The partition does not separate the tool from them.
                 node.machine.cut_power()
@@ -134,7 +135,7 @@ def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World,
             ):
                 forget_node(topology, leaving_id)
         else:
-            with pytest.raises(NodeRefused, match="this half of the cluster"):
+            with pytest.raises(NodeRefused, match="one half of a split cluster"):
                 near.call("CLUSTER", "FORGET", leaving_id, timeout_ms=10_000)
         world.scheduler.sleep(1)
         assert successor.data.state.is_replica

@@ -24,6 +24,7 @@ from .paths import Search, Steps
 from .values import CONTAINERS, NUMBERS, parse
 
 _NESTING: Final = {tokens.TOKEN_LBRACKET: 1, tokens.TOKEN_LPAREN: 1, tokens.TOKEN_RBRACKET: -1, tokens.TOKEN_RPAREN: -1}
+_CONDITIONS: Final = expressions.GroupExpression, expressions.InfixExpression, expressions.PrefixExpression
 _DESCENDANT_NAME: Final = "DESCENDANT_NAME"
 
 _REGEX_OPTIONS: Final = re2.Options()
@@ -77,6 +78,15 @@ class _Parser(Parser):
         if is_value or isinstance(expression, expressions.VALUE_TYPE_EXPRESSIONS):
             raise ValueError("a value in a filter must be compared")
         return Filter(env=self.env, token=token, expression=_Condition(expression))
+
+    def parse_infix_expression(
+        self, stream: TokenStream, left: expressions.BaseExpression
+    ) -> expressions.BaseExpression:
+        parsed = super().parse_infix_expression(stream, left)
+        assert isinstance(parsed, expressions.InfixExpression)
+        if parsed.operator not in ("&&", "||") and any(isinstance(each, _CONDITIONS) for each in parsed.children()):
+            raise ValueError("a condition cannot be compared. To negate a comparison, put it in parentheses")
+        return parsed
 
     def parse_list_literal(self, stream: TokenStream) -> expressions.BaseExpression:
         raise ValueError("array literals are not supported")
@@ -200,11 +210,9 @@ class _Evaluation:
         if kind in (expressions.RelativeFilterQuery, expressions.RootFilterQuery):
             matches = self._find(expression, current)
             return matches[0].value if len(matches) == 1 else ABSENT
-        if kind is expressions.GroupExpression:
-            return self._evaluate(expression.expr, current)
         if kind is expressions.FunctionExtension:
             return self._call(expression.name, expression.args, current)
-        if kind in (expressions.PrefixExpression, expressions.InfixExpression):
+        if kind in _CONDITIONS:
             return self._test(expression, current)
         return None if kind is expressions.Nil else expression.value
 
