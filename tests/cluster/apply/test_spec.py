@@ -32,6 +32,7 @@ def write(directory: Path, values: dict[str, str]) -> Path:
         ("settings.min-sync-replicas", ["2"]),
         ("settings.cluster-durability", ['"sync"']),
         ("users.app", ["1", "{}"]),
+        ("users.app", [f'{{ password = "SECRET", rules = "{rule}" }}' for rule in ("NOPASS", "resetpass", "reset")]),
         ("users.app.pasword", ['"SECRET"']),
         ("users.app.password", ['""', '"SECRET nopass"', '{ env = "UNSET" }', '{ file = "missing" }', "1"]),
     ],

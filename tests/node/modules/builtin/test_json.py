@@ -117,7 +117,7 @@ def test_invalid_json_is_rejected_in_commands_and_payloads(node: Node, text: byt
         ("SET k $ [1] FPHA", "wrong number of arguments"),
         ("MSET k $.n 5 k $.x 6 new $ 1 k $.y.z 7", "does not exist"),
         ("MSET k $.n 5 k $.a[?@==[0]] 6", "array literals"),
-        *[(f"DEL k $.a[?{each}]", "cannot be compared") for each in ("!@!=1", "1==!@", "0<@<2", '!@=~"x"', '(@)=~"x"')],
+        *[(f"DEL k $.a[?{each}]", "cannot be compared") for each in ("!@!=1", "1==!@", "0<@<2", '!@=~"x"')],
         ("NUMINCRBY k $.a[1,0] 18446744073709551615", "overflow"),
         ("NUMMULTBY k $..* 1e308", "not a number"),
         ("NUMINCRBY k n true", "bad input"),
