@@ -78,12 +78,8 @@ def forget(core: ClusterCore, node_id: str, now_ms: float) -> None:
     core.membership.forget(node)
 
 
-def require_unneeded(
-    core: ClusterCore, node_id: str, now_ms: float, *, asked_at_ms: float, allows_majority_loss: bool
-) -> None:
+def require_unneeded(core: ClusterCore, node_id: str, now_ms: float, *, allows_majority_loss: bool) -> None:
     """Check that the cluster can spare a member. Unlike in Redis, one FORGET removes it everywhere.
-
-    `asked_at_ms` is the time at which the command arrived.
 
     Raises:
         AnswerPending: Because the member may have just stopped, given its last slots away or been removed.
@@ -97,27 +93,6 @@ def require_unneeded(
             f"FORGET would remove node {node.id} from the whole cluster, but {reason}, "
             "or use CONFIG SET cluster-allow-data-loss yes"
         )
-    unheard = [each for each in core.view.voters() if each is not core.myself and each.contact_at_ms < asked_at_ms]
-    if _may_break_tie(core, node, unheard):
-        core.detector.probe_some(unheard)
-        raise AnswerPending(
-            f"No majority has answered, so FORGET of node {node.id} could let one half of a split cluster replace a "
-            "primary that still serves the other half. Try again outside MULTI. If half of the nodes are gone for "
-            "good, use CONFIG SET cluster-allow-data-loss yes"
-        )
-
-
-def _may_break_tie(core: ClusterCore, node: ClusterNode, unheard: list[ClusterNode]) -> bool:
-    # 1. The cluster splits evenly, so primary A keeps serving. 2. The other half removes a voter of A's half, which it
-    # need not suspect yet. 3. That half is now a majority, and elects A's replica.
-    if core.durability.is_sync:  # A cannot commit a write without that replica.
-        return False
-    voters = core.view.voters()
-    alive = [each for each in voters if not (each.failed or each.suspected) or each not in unheard]
-    if len(voters) % 2 or node not in unheard or 2 * min(len(alive), len(unheard)) < len(voters):
-        return False
-    owners = {each.id for each in unheard if each.owned}
-    return any(each.primary_id in owners for each in alive if each is not node)
 
 
 def _describe_need(core: ClusterCore, node: ClusterNode, *, allows_majority_loss: bool) -> str:

@@ -385,7 +385,8 @@ class ClusterCore:
             if lag_ms < absence_max_ms:
                 self.clock.record_delay(lag_ms)
             # A shorter stall is enough if this node was already isolated when it began.
-            is_isolated = len(self.detector.silent_for(absence_max_ms)) >= self.view.majority()
+            silent = len(self.detector.silent_for(absence_max_ms))
+            is_isolated = silent > 0 and len(self.view.voter_ids()) - silent < self.view.blocking_quorum(0)
             self.detector.shift_clocks(lag_ms)
             if (lag_ms >= absence_max_ms or is_isolated) and len(self.nodes) > 1:
                 self.health.require_confirmation()

@@ -271,16 +271,6 @@ def _list_majority_losses(topology: Topology, leaving: NodeView) -> Iterator[Los
             f"without {leaving.address}, only {len(running) - 1} of the {len(voters)} current voters would respond",
             f"Start or remove {', '.join(sorted(map(topology.name_of, voters - running)))} first",
         )
-    silent = voters - running
-    if leaving.node_id in silent and len(silent) == len(running) and not topology.is_sync:
-        followed = {topology.views[node_id].primary_id for node_id in running}
-        if replaceable := sorted(map(topology.name_of, silent & followed & {*topology.owners.values()})):
-            yield Loss(
-                Risk.DATA,
-                f"half of the voters do not respond. Without {leaving.address or leaving.node_id}, the other half "
-                f"would replace {', '.join(replaceable)}, which may still accept writes behind a network fault",
-                "Bring the missing nodes back",
-            )
 
 
 def _list_shard_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:

@@ -70,7 +70,9 @@ class ClusterView:
 
     def majority(self, others: int = 0) -> int:
         """Return the number of votes needed to mark a node FAIL or to win an election, with `others` more voters."""
-        return max((len(self.voter_ids()) + others) // 2 + 1, self.blocking_quorum(others))
+        # 1. The cluster splits evenly, so primary A keeps serving. 2. The other half removes a voter of A's half.
+        # 3. That half must not elect A's replica, so the removed voter counts until a majority knows of the removal.
+        return (len(self.voter_ids()) + self.pending_removals + others) // 2 + 1
 
     def blocking_quorum(self, others: int) -> int:
         """Return how many voters are needed to prevent a majority, assuming `others` additional voters."""

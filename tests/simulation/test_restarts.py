@@ -236,7 +236,9 @@ def test_forgotten_half_of_the_voters_does_not_serve_beside_its_successors(world
     with world.partition([primary, replica]):
         for node in [] if is_running else [primary, replica]:
             node.machine.cut_power()
+        other.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
         other.call("CLUSTER", "FORGET", replica.core.myself.id)
+        other.call("CONFIG", "SET", "cluster-allow-data-loss", "no")
         wait_for(world, lambda: successor.core.myself.is_primary)
         other.call("CLUSTER", "FORGET", primary.core.myself.id)
         wait_for(world, lambda: len(successor.core.nodes) == 2)

@@ -118,29 +118,17 @@ def test_node_in_a_minority_forgets_an_owner_only_if_data_loss_is_allowed(world:
     alone.call("CLUSTER", "FORGET", owner_id)
 
 
-@pytest.mark.parametrize("by", ["tool", "command", "early command"])
+@pytest.mark.parametrize("delay_s", [0, 3])
 @simulated(topology="cluster", shards=3, replicas=1, directives={"cluster-replica-validity-factor": "0"})
-def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World, by: str) -> None:
-    (serving, successor), (near, leaving), (far, far_replica) = world.list_shards()
-    half, leaving_id = [successor, near, far_replica], leaving.core.myself.id
+def test_half_of_a_split_cluster_does_not_make_itself_the_majority(world: World, delay_s: int) -> None:
+    (serving, successor), (near, leaving), (far, _) = world.list_shards()
     with world.partition([serving, far, leaving]):
-        if by != "early command":
-            wait_for(world, lambda: sum(each.suspected for each in near.core.nodes.values()) == len(half))
-        if by == "tool":
-            for node in (serving, far, leaving):  # The partition does not separate the tool from them.
-                node.machine.cut_power()
-            with (
-                read_topology([near.address], world.access) as topology,
-                pytest.raises(LossRefused, match="half of the voters"),
-            ):
-                forget_node(topology, leaving_id)
-        else:
-            with pytest.raises(NodeRefused, match="one half of a split cluster"):
-                near.call("CLUSTER", "FORGET", leaving_id, timeout_ms=10_000)
-        world.scheduler.sleep(1)
+        world.scheduler.sleep(delay_s)
+        near.call("CLUSTER", "FORGET", leaving.core.myself.id)
+        world.scheduler.sleep(10)
         assert successor.data.state.is_replica
         near.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
-        near.call("CLUSTER", "FORGET", leaving_id)
+        near.call("CLUSTER", "FORGET", far.core.myself.id)
         wait_for(world, lambda: not successor.data.state.is_replica)
 
 

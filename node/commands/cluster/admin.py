@@ -101,13 +101,11 @@ def forget(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     node_id, options = as_text(args[2]), [each.lower() for each in args[3:]]
     if options not in ([], [b"allow-majority-loss"]):
         raise CommandError("wrong number of arguments for 'cluster|forget' command")  # Redis has no options.
-    is_checked, asked_at_ms = not client.may_block, cluster.driver.now_ms()
+    is_checked = not client.may_block
 
     def attempt() -> None:
         nonlocal is_checked
-        admin.require_unneeded(
-            cluster.core, node_id, cluster.driver.now_ms(), asked_at_ms=asked_at_ms, allows_majority_loss=bool(options)
-        )
+        admin.require_unneeded(cluster.core, node_id, cluster.driver.now_ms(), allows_majority_loss=bool(options))
         if not is_checked:
             admin.require_no_imported_keys(cluster.core, node_id, cluster.driver.now_ms())
             is_checked = True
