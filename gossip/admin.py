@@ -105,8 +105,12 @@ def _describe_need(core: ClusterCore, node: ClusterNode, *, allows_majority_loss
     voters, majority = core.view.voters(), core.view.majority()
     working = [each for each in voters if not (each.failed or each.suspected)]
     can_spare_vote = allows_majority_loss or (len(working) > majority and core.catalog.has_caught_up)
-    if node in working and majority <= len(working) < len(voters) and not can_spare_vote:
-        return "the majority needs its vote. Start or remove the failed nodes first"
+    # Exactly half of the voters is no majority, but keeps serving.
+    if node in working and core.view.blocking_quorum(0) <= len(working) < len(voters) and not can_spare_vote:
+        return (
+            "the cluster needs its vote. Start or remove the failed nodes first, "
+            "add ALLOW-MAJORITY-LOSS (--allow-majority-loss in del-node)"
+        )
     # An operator who wants to detach an empty node may make it forget all of its peers.
     primary = core.nodes.get(node.primary_id)
     if primary is not None and primary.owned and core.myself.is_primary and not core.myself.owned:

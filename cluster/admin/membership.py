@@ -177,8 +177,10 @@ def forget_node(
 ) -> Address | None:
     """Remove a node from the cluster and return its address.
 
-    Its replicas move to other primaries. The node is reset if it is reachable. Members that are down learn of the
-    removal when they return. With `will_rejoin`, it gets a new ID and loses its connections, so that another process
+    Its replicas move to other primaries. The node is reset once all reachable members have forgotten it. Members that
+    are down learn of the removal when they return.
+
+    With `will_rejoin`, it gets a new ID and loses its connections, so that another process
     that is about to remove it too cannot hit it in its next role. With `will_stop`, the caller stops the node, so it
     is not reset and keeps all of its files.
 
@@ -206,16 +208,18 @@ def forget_node(
                 other.connection.call("CLUSTER", "FORGET", node_id, *options)
             except NodeUnreachable:  # A primary that loses its quorum closes the connection instead of replying.
                 other.connection.call("CLUSTER", "FORGET", node_id, *options)
-    if (member := topology.members.get(node_id)) and not will_stop:
-        _reset_removed(member, others, will_rejoin=will_rejoin)
+    member = topology.members.get(node_id)
 
     def describe_still_known(members: list[Member]) -> str | None:
-        if member and will_stop:  # The last check comes after all have forgotten the node, and ignore its claims.
+        if member:  # The last check comes after all have forgotten the node, and ignore its claims.
             _keep_if_promoted(member, others)
         knowing = [other for other in members if node_id in other.views]
         return f"{knowing[0].address} still knows the node" if knowing else None
 
     wait_until_members([other.connection for other in others], describe_still_known, FORGET_TIMEOUT_S)
+    # 1. A member that has just been cut off accepts FORGET. 2. The others still need the node's vote and its data.
+    if member and not will_stop:
+        _reset_removed(member, others, will_rejoin=will_rejoin)
     return view.address
 
 
@@ -265,7 +269,8 @@ def _require_removable(topology: Topology, node_id: str, allowed: Collection[Ris
 def _list_majority_losses(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
     voters = {node_id for node_id, view in topology.views.items() if view.is_voter}
     running = {node_id for node_id, member in topology.members.items() if node_id in voters and member.is_pyredis}
-    if leaving.node_id in running and voters != running and len(running) == len(voters) // 2 + 1:
+    # Exactly half of the voters is no majority, but keeps serving.
+    if leaving.node_id in running and voters != running and len(voters) <= 2 * len(running) <= len(voters) + 2:
         yield Loss(
             Risk.MAJORITY,
             f"without {leaving.address}, only {len(running) - 1} of the {len(voters)} current voters would respond",

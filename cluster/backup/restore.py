@@ -42,6 +42,7 @@ from .retention import can_replace
 from .storage import MANIFEST, Location, is_backup
 
 CALL_TIMEOUT_MS = 60_000.0
+REPLICATION_TIMEOUT_MS = 50_000
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the additional bytes read and keys written."""
@@ -166,8 +167,8 @@ def load_snapshots(
     Raises:
         OperatorError: Before any write, if a file is invalid, the target has keys or another version of a library and
             `replace` is false, linked keys would be in different slots, or a primary rejects a database or value format
-            or lacks the memory. Later, if a node fails, runs out of memory or evicts keys; the keys written until then
-            stay.
+            or lacks the memory. Later, if a node fails, runs out of memory or evicts keys, or a replica does not
+            confirm the keys. The keys written until then stay.
         LossRefused: Before any write, if keys could be evicted, or overwritten with those of another cluster. Also if
             `settings`, which the caller applies, would lose something.
     """
@@ -438,6 +439,14 @@ class _Writer:
             if isinstance(reply, ResponseError):
                 raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
 
+    def wait_for_replicas(self, count: int) -> None:
+        """Raise OperatorError unless `count` replicas confirm the keys, as they cannot if the primary is cut off."""
+        if count and self._connection.call("WAIT", count, REPLICATION_TIMEOUT_MS, timeout_ms=CALL_TIMEOUT_MS) < count:
+            raise OperatorError(
+                f"a replica of {self._connection.address} has not confirmed the keys, so a failover could lose them. "
+                "Run `check`, and then repeat the command with --replace."
+            )
+
 
 def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) -> None:
     with ExitStack() as stack:
@@ -450,3 +459,5 @@ def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) ->
             on_progress(chunk.size_bytes, chunk.key_count)
         for writer in writers.values():
             writer.wait()
+        for owner, writer in writers.items():
+            writer.wait_for_replicas(sum(replica.link_up for replica in layout.topology.replicas_of(owner)))

@@ -92,6 +92,31 @@ def test_del_node_keeps_the_majority(world: World) -> None:
     wait_for(world, lambda: primary.core.health.ok)
 
 
+@simulated(topology="cluster", shards=1, replicas=3)
+def test_half_that_still_serves_keeps_its_voters(world: World) -> None:
+    primary, running, *stopped = world.nodes
+    for node in stopped:
+        node.machine.cut_power()
+    world.scheduler.sleep(3)
+    with read_topology([primary.address], world.access) as topology, pytest.raises(LossRefused, match="1 of the 4"):
+        forget_node(topology, running.core.myself.id)
+    with pytest.raises(NodeRefused, match="--allow-majority-loss"):
+        primary.call("CLUSTER", "FORGET", running.core.myself.id, timeout_ms=10_000)
+    primary.call("SET", "k", "served")
+
+
+@simulated(topology="cluster", shards=1, replicas=2)
+def test_removal_by_a_member_that_is_cut_off_leaves_the_others_their_majority(world: World) -> None:
+    primary, leaving, staying = world.nodes
+    primary.call("SET", "k", "kept")
+    settle(world)
+    with read_topology([primary.address], world.access) as topology, world.partition([primary]):
+        with pytest.raises(OperatorError):
+            forget_node(topology, leaving.core.myself.id)
+        (successor,) = (node for node in (leaving, staying) if node.core.myself.owned)
+        assert successor.call("GET", "k") == b"kept"
+
+
 @pytest.mark.parametrize("is_sync", [False, True])
 @in_two_shards
 def test_majority_flag_does_not_remove_a_promoted_replica(world: World, is_sync: bool) -> None:
