@@ -192,3 +192,17 @@ def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
     assert redis.call("GET", "key") == b"untouched"
     assert redis.call("DBSIZE") == 1
     assert redis.call("FUNCTION", "LIST") == []
+
+
+@pytest.mark.system
+def test_restore_fails_if_the_keys_reach_no_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyredis_cluster.backup.restore.REPLICATION_TIMEOUT_MS", 100)
+    with testing.LocalCluster(shards=1, replicas=1) as cluster:
+        (primary,), (replica,) = cluster.primaries, cluster.replicas
+        seeds = [Address("127.0.0.1", primary.port)]
+        primary.call("SET", "key", "saved")
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        # The restore reads the topology first, and then finds the replica's link stalled.
+        monkeypatch.setattr("pyredis_cluster.backup.restore._restore_libraries", lambda *_: replica.freeze())
+        with pytest.raises(OperatorError, match="has not confirmed the keys"):
+            restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
