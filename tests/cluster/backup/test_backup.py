@@ -198,7 +198,8 @@ def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
 def test_restore_fails_if_the_keys_reach_no_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyredis_cluster.backup.restore.REPLICATION_TIMEOUT_MS", 100)
     with testing.LocalCluster(shards=1, replicas=1) as cluster:
-        (primary,), (replica,) = cluster.primaries, cluster.replicas
+        primary = cluster.primary_for("key")
+        (replica,) = cluster.replicas_of(primary)
         seeds = [Address("127.0.0.1", primary.port)]
         primary.call("SET", "key", "saved")
         take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
