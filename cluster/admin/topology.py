@@ -174,7 +174,7 @@ class Member:
 
     @property
     def is_standalone(self) -> bool:
-        """Whether it runs without cluster mode. See `make_standalone_member`."""
+        """Whether it runs without cluster mode. See `read_without_cluster_mode`."""
         return "standalone" in self.myself.flags
 
     @property
@@ -497,8 +497,7 @@ class ClusterIdentity:
         self._node_ids.update(node_ids)
 
 
-def make_standalone_member(connection: AdminConnection, info: Mapping[str, str]) -> Member:
-    """Describe a server without cluster mode as a primary with all slots, whose ID is its address."""
+def _make_standalone_member(connection: AdminConnection, info: Mapping[str, str]) -> Member:
     view = NodeView(
         node_id=str(connection.address),
         address=connection.address,
@@ -514,7 +513,11 @@ def make_standalone_member(connection: AdminConnection, info: Mapping[str, str])
     return Member(connection, {view.node_id: view}, {}, info)
 
 
-def _read_without_cluster_mode(connection: AdminConnection, *, allow_standalone: bool) -> Member:
+def read_without_cluster_mode(connection: AdminConnection, *, allow_standalone: bool) -> Member:
+    """Describe a server without cluster mode as a primary with all slots, whose ID is its address.
+
+    Raises the errors of `read_member`. A gateway is rejected, because it hides the nodes that the tools must check.
+    """
     info = parse_info(connection.call("INFO").decode(errors="replace"))
     if "cluster_has_persistence" in info:  # A gateway passes on the INFO of one of the nodes.
         reason = f"it is a gateway. Use the address of a node instead. One listens on port {info['tcp_port']}."
@@ -523,7 +526,7 @@ def _read_without_cluster_mode(connection: AdminConnection, *, allow_standalone:
     elif info.get("loading") == "1":
         raise NodeUnreachable(f"{connection.address} is still loading its data")
     else:
-        return make_standalone_member(connection, info)
+        return _make_standalone_member(connection, info)
     raise NodeRefused(connection.address, "CLUSTER NODES", reason)
 
 
@@ -540,7 +543,7 @@ def read_member(connection: AdminConnection, *, allow_standalone: bool = False) 
     for command, reply in zip(commands, replies, strict=True):
         if isinstance(reply, ResponseError):
             if reply.is_cluster_disabled:
-                return _read_without_cluster_mode(connection, allow_standalone=allow_standalone)
+                return read_without_cluster_mode(connection, allow_standalone=allow_standalone)
             if reply.code == "LOADING":
                 raise NodeUnreachable(f"{connection.address} is still loading its data")
             raise NodeRefused(connection.address, " ".join(command), reply.message)

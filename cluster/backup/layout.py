@@ -9,7 +9,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from .._util.closeable import Closeable
 from ..admin.connections import Access, AdminConnection
 from ..admin.plan import Address
-from ..admin.topology import ClusterIdentity, Member, Topology, make_standalone_member, parse_info, read_topology
+from ..admin.topology import ClusterIdentity, Member, Topology, parse_info, read_topology, read_without_cluster_mode
 from ..errors import ClusterUnready, NodeRefused, OperatorError
 from ..resharding.slot_keys import slot_in, unsharded_databases
 
@@ -100,4 +100,6 @@ class Servers:
     def _read_standalone(self) -> Member | None:
         with AdminConnection(self._seeds[0], self._access) as connection:
             info = parse_info(connection.call("INFO").decode(errors="replace"))
-        return None if info.get("cluster_enabled") == "1" else make_standalone_member(connection, info)
+            if info.get("cluster_enabled") == "1":
+                return None
+            return read_without_cluster_mode(connection, allow_standalone=True)

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from pathlib import Path
 
 import pytest
 from pyredis_cluster.local.directory import DEFAULT_DIRECTORY
@@ -49,8 +50,13 @@ def test_dashboard_shows_and_restarts_a_standalone_server() -> None:
 
 
 def test_gateway_is_not_taken_for_a_standalone_server(redis_cluster: LocalCluster) -> None:
-    for words in (["status"], ["check"], ["backup", "saved"], ["config", "get", "hz"]):
-        assert "it is a gateway" in fail(*words, "--cluster", redis_cluster.gateway_url)
+    node = f"127.0.0.1:{redis_cluster.nodes[0].port}"
+    succeed("backup", "good", "--cluster", node)
+    rdb = min(Path("good").glob("*.rdb"))
+    lines = "status", "check", "backup saved", "config get hz", "restore good", f"import {rdb}", f"diff {rdb}"
+    for line in (*lines, f"import redis://{node}", "import --abandon"):
+        assert "it is a gateway" in fail(*line.split(), "--cluster", redis_cluster.gateway_url), line
+    assert "it is a gateway" in fail("import", redis_cluster.gateway_url, "--cluster", node)
 
 
 @pytest.mark.parametrize("words", ["--nodes 3", "--replicas 1", "--sentinel", "--durability sync", "7000"])
