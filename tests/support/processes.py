@@ -43,8 +43,8 @@ def _take_share(ports: range) -> range:
 
 
 FIRST_PORT, *_, LAST_PORT = _take_share(SHARED_PORTS)
-_FIRST_CHOSEN, *_, _LAST_CHOSEN = _take_share(CHOSEN_PORTS)
-os.environ[local_ports.PORT_RANGE_VARIABLE] = f"{_FIRST_CHOSEN}-{_LAST_CHOSEN}"
+FIRST_CHOSEN_PORT, *_, LAST_CHOSEN_PORT = _take_share(CHOSEN_PORTS)
+os.environ[local_ports.PORT_RANGE_VARIABLE] = f"{FIRST_CHOSEN_PORT}-{LAST_CHOSEN_PORT}"
 
 _next_port = FIRST_PORT + os.getpid() * 37 % (LAST_PORT - FIRST_PORT)
 
@@ -161,7 +161,7 @@ class ServerProcess(ServerHandle):
         self.log_path = directory / "log"
         self.process: subprocess.Popen[bytes] | ForkedNode | None = None
         self._command = command
-        # Another worker's LocalCluster may choose any port that is neither bound nor claimed.
+        # A launcher outside this test run may choose any port that is neither bound nor claimed.
         with PortClaims("127.0.0.1") as claims:
             self.port = _claim_free_port(claims)
             self.arguments = [

@@ -21,6 +21,7 @@ from typing import NoReturn
 
 import pytest
 from pyredis_cluster.local.fork_server import ForkServer
+from pyredis_cluster.local.ports import PORT_RANGE_VARIABLE
 from pyredis_cluster.node.host.internal_errors import RECORD_VARIABLE
 from pyredis_cluster.node.native import binding
 from pyredis_cluster.testing import supervisor
@@ -36,7 +37,7 @@ PROCESS_FIXTURES = {
 """Every fixture that starts processes is one of these, or depends on one."""
 INHERITED_PREFIXES = (
     *("PYTEST_CURRENT_TEST", "COVERAGE_", "ASAN_", "UBSAN_", "LD_", "TMPDIR", binding.DISABLED_BY),
-    *("PYTHONHOME", "PYTHONPATH", "PYTHONMALLOC", "PYTHONHASHSEED", RECORD_VARIABLE),
+    *("PYTHONHOME", "PYTHONPATH", "PYTHONMALLOC", "PYTHONHASHSEED", RECORD_VARIABLE, PORT_RANGE_VARIABLE),
 )
 """The environment variables that select what is tested. Tests see no others, such as passwords or proxies."""
 

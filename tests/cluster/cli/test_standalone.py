@@ -56,7 +56,7 @@ def test_gateway_is_not_taken_for_a_standalone_server(redis_cluster: LocalCluste
     lines = "status", "check", "backup saved", "config get hz", "restore good", f"import {rdb}", f"diff {rdb}"
     for line in (*lines, f"import redis://{node}", "import --abandon"):
         assert "it is a gateway" in fail(*line.split(), "--cluster", redis_cluster.gateway_url), line
-    assert "it is a gateway" in fail("import", redis_cluster.gateway_url, "--cluster", node)
+    assert "it is a gateway" in fail("import", redis_cluster.gateway_url.removesuffix("/1"), "--cluster", node)
 
 
 @pytest.mark.parametrize("words", ["--nodes 3", "--replicas 1", "--sentinel", "--durability sync", "7000"])

@@ -14,8 +14,9 @@ from pyredis_cluster.local.ports import (
     PortTaken,
     require_free_ports,
 )
+from pyredis_cluster.testing import LocalNode
 
-from tests.support.processes import free_port, free_ports
+from tests.support.processes import FIRST_CHOSEN_PORT, LAST_CHOSEN_PORT, free_port, free_ports
 
 HOST = "127.0.0.1"
 
@@ -77,6 +78,12 @@ def test_child_process_chooses_in_the_given_range(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv(PORT_RANGE_VARIABLE, f"{first}-{first + 2}")
     program = f"from pyredis_cluster.local.ports import PortClaims; print(PortClaims('{HOST}').choose(3))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == f"{range(first, first + 3)}\n"
+
+
+def test_launchers_of_this_test_run_stay_in_their_workers_range(redis_node: LocalNode) -> None:
+    with PortClaims(HOST) as claims:
+        ports = [redis_node.port, *(claims.choose(1)[0] for _ in range(20))]
+    assert min(ports) >= FIRST_CHOSEN_PORT and max(ports) <= LAST_CHOSEN_PORT
 
 
 @pytest.mark.parametrize("text", ["20000", "20000-20001", "20400-20000", "a-b"])
