@@ -180,9 +180,9 @@ def forget_node(
     Its replicas move to other primaries. The node is reset once all reachable members have forgotten it. Members that
     are down learn of the removal when they return.
 
-    With `will_rejoin`, it gets a new ID and loses its connections, so that another process
-    that is about to remove it too cannot hit it in its next role. With `will_stop`, the caller stops the node, so it
-    is not reset and keeps all of its files.
+    With `will_rejoin`, it gets a new ID and loses its connections, so that another process that is about to remove it
+    too cannot hit it in its next role. With `will_stop`, the caller stops the node, so it is not reset and keeps all of
+    its files.
 
     Raises:
         OperatorError: Before any change, if it owns slots, is a primary with keys, or is the target of a migration.
