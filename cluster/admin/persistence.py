@@ -7,9 +7,10 @@ from ..errors import NodeRefused
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .settings import predict_settings, read_settings
+from .survival import survives_stop
 from .topology import Member, Topology
 
-PERSISTENCE_SETTINGS = ("appendonly", "save")
+PERSISTENCE_SETTINGS = ("appendonly", "save", "shutdown-on-sigterm")
 
 
 class _Saving(IntEnum):
@@ -24,9 +25,12 @@ def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) 
     """Yield a loss if new settings would stop a node from saving its keys."""
     old = _read_persistence(member)
     new = predict_settings(member, old, settings)
-    if not is_persistent(new) and new != old:
+    if not is_persistent(new) and any(new[name] != old[name] for name in ("appendonly", "save")):
         problem = f"{member.address} would stop saving its keys, so a restart of its shard would lose them"
         yield Loss(Risk.DATA, problem, "Keep `appendonly` or `save`")
+    elif survives_stop(old) and not survives_stop(new):
+        problem = f"{member.address} would not save its keys when it is stopped or restarted"
+        yield Loss(Risk.DATA, problem, "Keep `shutdown-on-sigterm` from skipping the snapshot")
     elif member.is_sync and (old["appendonly"], new["appendonly"]) == ("yes", "no"):
         yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
 

@@ -4,11 +4,14 @@ from collections.abc import Collection, Iterator, Sequence
 
 from pyredis_cluster.gossip.recovery.rule import choose
 
-from ..errors import OperatorError
+from ..errors import ClusterUnready, OperatorError
 from .durability import unsafe_in_sync_mode
 from .evictions import list_promotion_losses
 from .losses import Loss, Risk, require_allowed
-from .topology import Member, Topology
+from .topology import Member, Topology, read_member
+from .waiting import wait_for
+
+CATCH_UP_TIMEOUT_S = 3.0
 
 
 def find_best_copy(members: Sequence[Member]) -> Member | None:
@@ -49,11 +52,25 @@ def _list_forced_losses(topology: Topology, replica: Member, mode: str) -> Itera
             yield unsafe_in_sync_mode("a takeover bypasses the agreement on the in-sync set")
         if replica.sync_state != "in_sync":
             yield unsafe_in_sync_mode(f"{replica.address} is not in its shard's in-sync set")
-    elif not replica.link_up:
-        best = find_best_copy(topology.shard_of(replica.myself.primary_id or ""))
-        if best is None or best.copy.position != replica.copy.position:
-            rival = "a node that is still loading may have" if best is None else f"{best.address} has"
-            yield Loss(Risk.DATA, f"{rival} later data than {replica.address}")
+    elif (best := find_best_copy(topology.shard_of(replica.myself.primary_id or ""))) is None:
+        if not replica.link_up:
+            yield Loss(Risk.DATA, f"a node that is still loading may have later data than {replica.address}")
+    elif best.copy.position != replica.copy.position and not _catches_up(replica, best):
+        yield Loss(Risk.DATA, f"{best.address} has later data than {replica.address}")
+
+
+def _catches_up(replica: Member, best: Member) -> bool:
+    """Wait until a replica has the data that `best` had. A link that has been cut silently still counts as up."""
+
+    def describe_lag() -> str | None:
+        position = read_member(replica.connection).copy.position
+        return None if position and best.copy.position and position >= best.copy.position else "it is behind"
+
+    try:
+        wait_for(describe_lag, CATCH_UP_TIMEOUT_S if replica.link_up else 0)
+    except ClusterUnready:
+        return False
+    return True
 
 
 def _choose_replica(topology: Topology, primary_id: str, *, is_forced: bool) -> Member:

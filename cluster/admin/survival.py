@@ -22,13 +22,18 @@ class Loss(Enum):
     ALL = "all, unless you have saved a snapshot"
 
 
+def survives_stop(settings: Mapping[str, str]) -> bool:
+    """Return whether a node with these settings has all of its writes on disk after SIGTERM."""
+    on_sigterm = settings.get("shutdown-on-sigterm", "").split()
+    saves = "save" in on_sigterm or (settings.get("save") != "" and "nosave" not in on_sigterm)
+    return saves or settings.get("appendonly") != "no"
+
+
 def predict_losses(settings: Mapping[str, str]) -> tuple[Loss, Loss, Loss]:
     """Return what a node with these settings loses in each of `EVENTS`."""
     if settings["appendonly"] == "no":
         unsaved = Loss.SINCE_SNAPSHOT if settings["save"] else Loss.ALL
-        on_sigterm = settings["shutdown-on-sigterm"].split()
-        saves_on_stop = "save" in on_sigterm or (settings["save"] and "nosave" not in on_sigterm)
-        return Loss.NONE if saves_on_stop else unsaved, unsaved, unsaved
+        return Loss.NONE if survives_stop(settings) else unsaved, unsaved, unsaved
     crash, power_cut = {
         "always": (Loss.NONE, Loss.NONE),
         "everysec": (Loss.BEHIND_FSYNC, Loss.SINCE_FSYNC),

@@ -300,6 +300,11 @@ class Member:
         return self.info.get("cluster_allow_data_loss") == "1"
 
     @property
+    def current_epoch(self) -> int:
+        """The highest epoch that the node has heard of. Every failover and slot migration raises it."""
+        return int(self.cluster_info.get("cluster_current_epoch", 0))
+
+    @property
     def replication_offset(self) -> int:
         role_field = "master_repl_offset" if self.is_primary else "slave_repl_offset"
         return int(self.info.get(role_field) or 0)
@@ -575,6 +580,7 @@ def read_topology(
     frontier = [first]
     while frontier := _read_unknown(topology, frontier, access):
         topology.members.update((member.node_id, member) for member in frontier)
+    _update_unreachable(topology)
     identity.cluster_id = identity.cluster_id or topology.cluster_id
     identity.addresses = [member.address for member in topology.members.values()]
     identity.addresses += filter(None, (node.view.address for node in topology.unreachable.values()))
@@ -670,6 +676,19 @@ def _read_unknown(topology: Topology, frontier: Iterable[Member], access: Access
         else:
             topology.unreachable[result.view.node_id] = result
     return found
+
+
+def _update_unreachable(topology: Topology) -> None:
+    """Describe each unreachable node as the best-informed member does."""
+
+    # 1. The seed is cut off. 2. A replica is promoted, and fails. 3. A tool must not take it for a spare replica.
+    def rank(member: Member) -> tuple[int, int]:
+        return member.current_epoch, sum(view.flags.isdisjoint({"fail", "pfail"}) for view in member.views.values())
+
+    reporters = sorted(topology.members.values(), key=rank, reverse=True) if topology.unreachable else []
+    for node_id, absent in topology.unreachable.items():
+        view = next(member.views[node_id] for member in reporters if node_id in member.views)
+        topology.unreachable[node_id] = replace(absent, view=view)
 
 
 def _has_moved(node: Member, seed: Member) -> bool:

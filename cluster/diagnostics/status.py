@@ -125,7 +125,7 @@ def gather_status(
         state = "ok"
     else:
         state = "degraded"
-    epochs = [int(member.cluster_info.get("cluster_current_epoch", 0)) for member in topology.members.values()]
+    epochs = [member.current_epoch for member in topology.members.values()]
     bus = None if topology.is_standalone else gather_bus(topology.members.values())
     reasons = tuple(_reasons(topology, shards)) if state == "fail" and not topology.is_standalone else ()
     for primary in topology.primaries:

@@ -6,8 +6,10 @@ from functools import partial
 
 import pytest
 from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.admin.evictions import list_setting_losses
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
+from pyredis_cluster.admin.recovery import choose_successor
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.diagnostics.check import plan_repairs
 from pyredis_cluster.errors import NodeRefused, OperatorError
@@ -280,3 +282,55 @@ def test_third_node_cannot_take_a_migrating_slot(world: World) -> None:
         third.call("CLUSTER", "SETSLOT", slot, "NODE", third.core.myself.id)
     target.call("CLUSTER", "SETSLOT", slot, "NODE", target.core.myself.id)
     assert target.call("GET", "b") == b"moved"
+
+
+@simulated(topology="cluster", shards=3, replicas=1, persistence="always")
+def test_member_that_has_missed_a_failover_does_not_mislead_the_tools(world: World) -> None:
+    (primary, promoted), (healthy, cut_off), _ = world.list_shards()
+    promoted_id = promoted.core.myself.id
+    with world.partition([cut_off]):
+        primary.machine.cut_power()
+        wait_for(world, lambda: healthy.core.nodes[promoted_id].owned)
+        promoted.machine.cut_power()
+        primary.start()
+        wait_for(world, lambda: healthy.core.nodes[promoted_id].failed and primary.is_ready)
+        for seed in (healthy, cut_off):
+            with read_topology([seed.address], world.access) as topology:
+                assert promoted_id in topology.key_holders
+                with pytest.raises(OperatorError, match="still owns slots"):
+                    forget_node(topology, promoted_id)
+
+
+@pytest.mark.parametrize("mode", ["FORCE", "TAKEOVER"])
+@simulated(topology="cluster", shards=1, replicas=2)
+def test_forced_failover_notices_a_link_that_is_cut_silently(world: World, mode: str) -> None:
+    primary, connected, cut_off = world.nodes
+    with world.partition([cut_off]):
+        primary.call("SET", "k", "later")
+        with read_topology([primary.address], world.access) as topology:
+            assert topology.members[cut_off.core.myself.id].link_up
+            choose_successor(topology, connected.core.myself.id, mode)
+            with pytest.raises(LossRefused, match="has later data"):
+                choose_successor(topology, cut_off.core.myself.id, mode)
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "is_loss"),
+    [
+        ({}, {"shutdown-on-sigterm": "NOSAVE"}, True),
+        ({}, {"shutdown-on-sigterm": "failover"}, False),
+        ({"appendonly": "yes"}, {"shutdown-on-sigterm": "nosave"}, False),
+        ({"appendonly": "yes", "shutdown-on-sigterm": "nosave"}, {"appendonly": "no"}, True),
+        ({"save": "", "shutdown-on-sigterm": "save"}, {"shutdown-on-sigterm": "default"}, True),
+    ],
+)
+@simulated(topology="cluster", shards=1, replicas=0, persistence="rdb")
+def test_skipping_the_last_snapshot_is_a_loss(
+    world: World, before: dict[str, str], change: dict[str, str], is_loss: bool
+) -> None:
+    (node,) = world.nodes
+    node.call("SET", "k", "unsaved")
+    for name, value in before.items():
+        node.call("CONFIG", "SET", name, value)
+    with read_topology([node.address], world.access) as topology:
+        assert bool([*list_setting_losses(topology, change)]) is is_loss
