@@ -306,7 +306,8 @@ def damage_file(run: Injection) -> Steps:
     file.data = bytearray(damaged)
     world.timeline.note("", f"[{kind} in {name}]")
     is_log = name.endswith("incr.aof")
-    if is_log and kind in ("zeros", "truncation"):  # These may pass for a torn tail.
+    # Damage that "cuts off or zeroes the latest writes" may pass for a torn tail. Garbage can end in a zero too.
+    if is_log and (kind in ("zeros", "truncation") or damaged.endswith(b"\0")):
         run.truth.on_files_changed(node)
     node.start()
     yield
