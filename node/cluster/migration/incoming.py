@@ -39,6 +39,7 @@ CLAIM_TIMEOUT_MS = 1_000
 
 CANNOT_CLAIM = "The target can't take over slots now: it is failing over or sees the cluster down. Run `check`"
 SLOTS_ARE_OPEN = "Slots are being moved with CLUSTER SETSLOT. Finish that migration, or run `pyredis-cluster fix`"
+_CROSSED = CommandError("The target is handing slots to the source. Try again later")
 _CLAIM_TIMED_OUT = CommandError(
     "The target can't take over slots now: it waits for a script or for its replicas. Try again later"
 )
@@ -237,6 +238,9 @@ class IncomingMigration:
             return durability.is_committed(offset) and self._migrations.scripting.running is None
 
         def claim_when_possible() -> bytes | None:
+            # Two nodes that hand slots to each other would both wait, with their writes paused. One gives way.
+            if self._migrations.is_handing_off_to(self.job.source_id) and self.job.target_id > self.job.source_id:
+                return _CROSSED.encode()
             return self._claim(epoch) if is_ready() and not self._cluster.is_handoff_in_progress() else None
 
         def give_up(client: Client) -> bytes:

@@ -255,6 +255,9 @@ class Migrations:
         """Whether a target may be claiming slots of this node right now."""
         return any(job.state is JobState.HANDOFF for job in self._pausing)
 
+    def is_handing_off_to(self, node_id: str) -> bool:
+        return any(job.state is JobState.HANDOFF and job.target_id == node_id for job in self._pausing)
+
     @property
     def has_stranded_keys(self) -> bool:
         """Whether a slot outside the current handoffs has keys that may exist nowhere else."""

@@ -355,3 +355,16 @@ def test_handoff_waits_until_the_sources_own_epoch_is_confirmed(world: World) ->
         proxy.forward()
         assert (proxy.read(), proxy.job.state) == ([], JobState.PAUSED)
     proxy.forward_until()
+
+
+@on_cluster()
+def test_crossing_handoffs_do_not_wait_for_each_other(world: World) -> None:
+    target, source = world.nodes
+    assert source.core.myself.id > target.core.myself.id
+    proxy = Proxy(world)
+    finish = proxy.forward_until()
+    target.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", TARGET_SLOT, TARGET_SLOT, "NODE", source.core.myself.id)
+    assert world.timeline.wait_for_line("The target is handing slots to the source", 0.5)
+    assert not is_paused(target)
+    proxy.answer(*proxy.to_target.send(finish))
+    assert not (is_owner(source) or is_paused(source))
