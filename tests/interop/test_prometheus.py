@@ -6,6 +6,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 
 import pytest
 import yaml
@@ -80,6 +81,9 @@ def test_prometheus_fires_and_clears_alerts_for_a_dead_node(processes: Processes
         try:
             with urllib.request.urlopen(f"http://{address}/api/v1/alerts", timeout=10) as reply:
                 alerts = json.load(reply)["data"]["alerts"]
+        except HTTPError as error:  # Prometheus is starting.
+            error.close()
+            return None
         except OSError:
             return None
         return {alert["labels"]["kind"] for alert in alerts if alert["state"] == "firing"}
