@@ -92,7 +92,7 @@ def change_catalog(members: Iterable[Member], subcommand: str, words: Iterable[s
 
 
 def _send(members: Iterable[Member], subcommand: str, words: Iterable[str], timeout_ms: float | None = None) -> Any:
-    member = min(members, key=lambda each: sum(view.failed or "pfail" in view.flags for view in each.views.values()))
+    member = min(members, key=lambda each: sum(view.is_failing for view in each.views.values()))
     if not member.has_catalog:
         raise OperatorError(f"{member.address} has no catalog. Use `call --all` to change users or settings.")
     try:

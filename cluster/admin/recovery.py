@@ -37,7 +37,7 @@ def choose_successor(topology: Topology, node_id: str, mode: str | None, *, allo
 def _require_majority(topology: Topology, replica: Member) -> None:
     """Reject an election that cannot be won, because each attempt stops the primary's writes."""
     voters = [view for view in replica.views.values() if view.is_voter]
-    down = [view for view in voters if view.flags & {"fail", "pfail"} and view.node_id not in topology.members]
+    down = [view for view in voters if view.is_failing and view.node_id not in topology.members]
     if 2 * len(down) >= len(voters):
         names = ", ".join(sorted(topology.name_of(view.node_id) for view in down))
         raise OperatorError(

@@ -73,6 +73,11 @@ class NodeView:
     def failed(self) -> bool:
         return "fail" in self.flags
 
+    @property
+    def is_failing(self) -> bool:
+        """Whether it is marked FAIL, or is suspected (PFAIL)."""
+        return self.failed or "pfail" in self.flags
+
 
 def parse_cluster_nodes(text: str) -> list[NodeView]:
     """Parse a CLUSTER NODES reply."""
@@ -683,7 +688,7 @@ def _update_unreachable(topology: Topology) -> None:
 
     # 1. The seed is cut off. 2. A replica is promoted, and fails. 3. A tool must not take it for a spare replica.
     def rank(member: Member) -> tuple[int, int]:
-        return member.current_epoch, sum(view.flags.isdisjoint({"fail", "pfail"}) for view in member.views.values())
+        return member.current_epoch, sum(not view.is_failing for view in member.views.values())
 
     reporters = sorted(topology.members.values(), key=rank, reverse=True) if topology.unreachable else []
     for node_id, absent in topology.unreachable.items():

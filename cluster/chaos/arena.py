@@ -204,7 +204,7 @@ class Arena:
 def _describe_suspicion(members: Sequence[Member]) -> str | None:
     for member in members:
         for view in member.views.values():
-            if view.flags & {"fail", "pfail"}:
+            if view.is_failing:
                 return f"{member.address} suspects {view.address}"
     return None
 

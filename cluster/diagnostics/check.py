@@ -126,7 +126,7 @@ def _compare_views(members: Sequence[Member]) -> Iterator[Finding]:
                 f"{member.address} serves slots as a cluster of its own, probably because its files are from before it "
                 "met any other node, or because it has forgotten them all",
             )
-        if failing := sum(view.failed or "pfail" in view.flags for view in member.views.values()):
+        if failing := sum(view.is_failing for view in member.views.values()):
             yield Finding(Kind.PEERS_FAILING, f"{member.address} sees {counted(failing, 'failing node')}")
     if disagreement := describe_disagreement(members):
         yield Finding(Kind.SLOT_MAPS_DIFFER, disagreement)
