@@ -187,7 +187,7 @@ class DataServer(Instance):
         is_fresh: Whether `report` was requested after the last call of `refresh`.
         role_since_ms: When its role or its upstream last changed or was told to.
         rebooted_ms: When it was seen to have restarted, if it has not answered PONG since.
-        has_boot_role: Whether it was seen to restart, and still has the role and upstream of that report.
+        has_boot_role: Whether it was seen to restart, and still has the role of that report, whatever its upstream.
     """
 
     def __init__(self, context: Context, owner: Owner, address: Address) -> None:
@@ -291,7 +291,9 @@ class DataServer(Instance):
         previous, self.report = self.report, report
         self.reported_ms, self.is_fresh = self._context.now_ms, refreshes == self._refreshes
         if (report.role, report.upstream) != (previous.role, previous.upstream):
-            self.role_since_ms, self.has_boot_role = self.reported_ms, False
+            self.role_since_ms = self.reported_ms
+        if report.role != previous.role:
+            self.has_boot_role = False
         if previous.run_id not in ("", report.run_id):
             self.has_boot_role = True
             self.rebooted_ms = None if self.ping_status == "PONG" else self.reported_ms

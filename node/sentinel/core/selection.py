@@ -110,6 +110,7 @@ def _has_restarted_as_replica(primary: DataServer) -> bool:
 
 def _has_lost_role(primary: DataServer) -> bool:
     """Return whether it is a replica because of a restart, and not because an operator has demoted it."""
+    # 1. A restarts as a replica. 2. B restarts empty, and is detached. 3. A is pointed at B. C's data must still win.
     return _has_restarted_as_replica(primary) or (primary.has_boot_role and not primary.report.is_primary)
 
 

@@ -503,6 +503,33 @@ def test_stray_does_not_win_because_the_primary_restarts_as_its_replica(world: W
     assert primary.call("KEYS", "*") == [b"later"]
 
 
+@simulated(
+    topology="sentinel", replicas=2, persistence="always", sentinel=SentinelSettings(1, 1, has_read_only_configs=True)
+)
+def test_primary_that_has_restarted_as_a_replica_cannot_choose_a_stray(world: World) -> None:
+    good, [sentinel] = world.data_nodes[0], world.sentinels
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 10)
+    settle(world)
+    primary, stray = sorted(world.data_nodes[1:], key=lambda node: node.data.state.is_replica)
+    primary.call("SET", "key", 1)
+    wait_for(world, lambda: good.call("GET", "key"))
+    for node in world.data_nodes:
+        kill(node)
+    stray.machine.disk.root.change({"data": Directory()})
+    start(world, stray)
+    stray.call("REPLICAOF", "NO", "ONE")
+    stray.call("SET", "stray", "x" * 10_000)
+    start(world, primary)
+    wait_for(world, lambda: sentinel.monitor.group.primary.has_boot_role)
+    follow(primary, stray)
+    wait_for(world, lambda: primary.data.replication.link_up)
+    start(world, good)
+    assert world.timeline.wait_for_line("+switch-master", 60)
+    assert sentinel.monitor.group.primary.address.port == good.address.port
+    assert good.call("MGET", "key", "stray") == [b"1", None]
+
+
 @pytest.mark.parametrize("has_restarted", [False, True])
 @simulated(topology="sentinel", replicas=1, persistence="always", sentinel=SentinelSettings(1, 1))
 def test_detached_replica_is_promoted_only_if_it_has_synced_since_its_start(world: World, has_restarted: bool) -> None:
