@@ -1,14 +1,15 @@
-"""Find the steps that would leave saved keys on a node with neither an AOF nor save points."""
+"""Find the steps that would lose keys because a node has neither an AOF nor save points."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 
+from .._util.terminal import counted
 from ..errors import NodeRefused
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .settings import predict_settings, read_settings
 from .survival import survives_stop
-from .topology import Member, Topology
+from .topology import Member, Topology, on_each
 
 PERSISTENCE_SETTINGS = ("appendonly", "save", "shutdown-on-sigterm")
 
@@ -80,6 +81,30 @@ def list_departure_losses(
     if max(_predict_saving(each, settings) for each in others) < _predict_saving(node, settings):
         problem = f"without {node.address}, no running node would save the keys of its shard"
         yield Loss(Risk.DATA, problem, f"Give {others[0].address} `appendonly` or `save` first")
+
+
+def list_stop_losses(stopping: Sequence[Member], staying: Sequence[Member]) -> Iterator[Loss]:
+    """Yield a loss for each stopping node whose keys would remain neither on a disk nor on a running node.
+
+    A node whose settings cannot be read is assumed to save its keys, so that it can still be stopped.
+    """
+    settings = on_each(_read_persistence, stopping)
+    saving = [
+        node for node, each in zip(stopping, settings, strict=True) if not isinstance(each, dict) or survives_stop(each)
+    ]
+    for node in stopping:
+        if node.key_count and not any(_has_copy(other, of=node) for other in (*saving, *staying)):
+            keys = counted(node.key_count, "key")
+            problem = f"{node.address} does not save its {keys} when it stops, and no other node would keep a copy"
+            yield Loss(Risk.DATA, problem, "Run `config set shutdown-on-sigterm save` first")
+
+
+def _has_copy(node: Member, *, of: Member) -> bool:
+    """Return whether a node has the data of another. Standalone servers count as one shard."""
+    primary_ids = {each.myself.primary_id or each.node_id for each in (node, of)}
+    # Under load, the offsets of linked nodes differ by when they were read.
+    is_linked = any(each.info.get("master_link_status") == "up" for each in (node, of))
+    return (node.is_standalone or len(primary_ids) == 1) and (is_linked or not of.copy.is_better_than(node.copy))
 
 
 def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:

@@ -54,7 +54,7 @@ def attached(cluster: LaunchedCluster) -> Iterator[None]:
             with interrupts.ignored():
                 _stop(cluster)
     command = format_command("start", "--foreground", *directory_arguments(cluster.directory))
-    click.echo(f"\nThe nodes have stopped, and their data is kept. Run `{command}` to start them again.")
+    click.echo(f"\nThe nodes have stopped, and their files are kept. Run `{command}` to start them again.")
 
 
 def _stop(cluster: LaunchedCluster) -> None:

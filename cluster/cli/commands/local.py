@@ -3,7 +3,7 @@
 import json
 import signal
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import nullcontext, suppress
 
 import click
@@ -13,9 +13,12 @@ from rich.table import Table
 from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
-from ...admin.connections import Access
+from ...admin.connections import Access, AdminConnection, in_parallel
+from ...admin.losses import Risk, require_allowed
+from ...admin.persistence import list_stop_losses
+from ...admin.plan import Address
 from ...admin.sentinel import wait_for_group
-from ...admin.topology import read_topology
+from ...admin.topology import Member, Topology, read_member, read_topology
 from ...errors import LaunchError, OperatorError
 from ...local import processes
 from ...local.directory import directory_arguments
@@ -24,7 +27,7 @@ from ...local.locate import find_named_node, local_clusters
 from ...local.logs import Logs
 from ...local.rolling_restart import rolling_restart
 from ..foreground import attached, foreground_option, show_log
-from ..options import Operator, confirm, local_access, with_local, with_local_login
+from ..options import Operator, allow_options, confirm, local_access, with_local, with_local_login
 
 # The number of existing lines that `logs --follow` starts with.
 FOLLOWED_LINES = 20
@@ -121,15 +124,41 @@ def _format_running(cluster: LaunchedCluster) -> str:
 
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
-@with_local
-def stop(operator: Operator, cluster: LaunchedCluster, nodes: tuple[str, ...]) -> None:
+@allow_options(Risk.DATA)
+@with_local_login
+def stop(
+    operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], allowed: Collection[Risk]
+) -> None:
     """Stop nodes of a local cluster, keeping their data.
 
     A node that cannot save its data within five minutes is left running, and the exit code is 1.
     """
     with cluster.lock():
-        _stop(operator, cluster, _select(cluster, nodes))
+        selected = _select(cluster, nodes)
+        _require_keys_kept(cluster, selected, access, allowed)
+        _stop(operator, cluster, selected)
     operator.console.print(_format_running(cluster))
+
+
+def _require_keys_kept(
+    cluster: LaunchedCluster, stopping: Sequence[LaunchedNode], access: Access, allowed: Collection[Risk]
+) -> None:
+    """Raise LossRefused if stopping these nodes would lose keys. Nodes that cannot be read are left out."""
+
+    def read(node: LaunchedNode) -> Member | None:
+        connection = AdminConnection(Address(cluster.host, node.port), access)
+        try:
+            return read_member(connection, allow_standalone=True)
+        except OperatorError:
+            connection.close()
+            return None
+
+    servers = [node for node in cluster.nodes if node.alive and not node.is_sentinel]
+    ports = {node.port for node in stopping}
+    with Topology({each.node_id: each for each in in_parallel(read, servers) if each}) as topology:
+        leaving = [each for each in topology.members.values() if each.address.port in ports]
+        staying = [each for each in topology.members.values() if each.address.port not in ports]
+        require_allowed(list_stop_losses(leaving, staying), allowed)
 
 
 def _stop(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[LaunchedNode]) -> None:
@@ -140,9 +169,15 @@ def _stop(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[Launched
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @click.option("--rolling", is_flag=True, help="Restart one node at a time, without downtime.")
+@allow_options(Risk.DATA)
 @with_local_login
 def restart(
-    operator: Operator, cluster: LaunchedCluster, access: Access, nodes: tuple[str, ...], rolling: bool
+    operator: Operator,
+    cluster: LaunchedCluster,
+    access: Access,
+    nodes: tuple[str, ...],
+    rolling: bool,
+    allowed: Collection[Risk],
 ) -> None:
     """Restart nodes of a local cluster."""
     if rolling and nodes:
@@ -153,6 +188,7 @@ def restart(
             return
         cluster.require_directories()
         selected = _select(cluster, nodes)
+        _require_keys_kept(cluster, selected, access, allowed)
         try:
             _stop(operator, cluster, selected)
         except LaunchError as stop_error:

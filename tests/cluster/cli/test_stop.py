@@ -245,3 +245,46 @@ def test_interrupted_del_node_finishes(cluster: LaunchedCluster, monkeypatch: py
     finally:
         signal.signal(signal.SIGTERM, handler)
     assert len(LaunchedCluster.load(cluster.directory).nodes) == 1
+
+
+@pytest.mark.parametrize(
+    ("layout", "setting"),
+    [
+        (("--nodes", 3, "--replicas", 2), "save="),
+        (("--nodes", 3, "--replicas", 2), "shutdown-on-sigterm=nosave"),
+        (("--sentinel",), "save="),
+    ],
+)
+def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tuple[object, ...], setting: str) -> None:
+    where = ("--dir", tmp_path / "cluster")
+    assert run("create", *layout, "--set", setting, "--port", 0, *where).exit_code == 0
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    try:
+        assert run("restart", *where).exit_code == 0
+        servers = [node.port for node in cluster.nodes if not node.is_sentinel]
+        assert run("call", *where, "SET", "k", "unsaved").exit_code == 0
+        assert run("stop", servers[2], *where).exit_code == 0
+        for command in (["restart"], ["stop"], ["stop", *servers[:2]]):
+            result = run(*command, *where)
+            assert (result.exit_code, "does not save its 1 key" in result.output) == (1, True)
+        assert run("start", *where).exit_code == 0
+        assert "unsaved" in run("call", *where, "GET", "k").output
+        assert run("stop", "--allow-data-loss", *where).exit_code == 0
+    finally:
+        LaunchedCluster.load(cluster.directory).destroy()
+
+
+@pytest.mark.parametrize("layout", [("--nodes", 2, "--replicas", 0), ("--standalone",)])
+def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple[object, ...]) -> None:
+    where = ("--dir", tmp_path / "cluster")
+    assert run("create", *layout, "--set", "save=", "--port", 0, *where).exit_code == 0
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    try:
+        call(cluster, "SET", "b", "unsaved")
+        refusal = run("restart", cluster.nodes[0].port, *where)
+        assert refusal.exit_code == 1
+        assert run(*" ".join(refusal.output.split()).split("`")[1].split(), *where).exit_code == 0
+        assert run("restart", *where).exit_code == 0
+        assert call(cluster, "GET", "b") == b"unsaved"
+    finally:
+        LaunchedCluster.load(cluster.directory).destroy()
