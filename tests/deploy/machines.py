@@ -109,9 +109,10 @@ class Machine(Namespace):
         network.run(*f"ip link add name port{number} up master switch type veth peer eth0 netns {self.pid}".split())
         setup = f"""
             ip address add {self.ip}/24 dev eth0; ip link set eth0 up; ip link set lo up
-            mount --bind "$0/opt" /opt; mount --bind "$0/etc" /etc
+            case $1 in /opt/*) mkdir -p "$0$1"; mount --bind "$1" "$0$1"; esac  # Python may be installed in /opt.
+            mount --rbind "$0/opt" /opt; mount --bind "$0/etc" /etc
         """
-        self.run("sh", "-ec", setup, str(self.root))
+        self.run("sh", "-ec", setup, str(self.root), str(Path(sys.base_prefix).resolve()))
 
     def load_image(self) -> None:
         """Add the files that the Dockerfile copies from deploy/."""
