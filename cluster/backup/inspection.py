@@ -184,10 +184,10 @@ def _summarize(node: DataNode, aux: Mapping[bytes, bytes]) -> str:
 
 def _plan_repair(files: ReadOnlyAof, damaged: Path, offset: int) -> Repair | None:
     if damaged == files.manifest_path:
-        text = inventory.read(damaged)[0].text() or _guess_manifest(files)
+        text = inventory.read(damaged).manifest.text() or _guess_manifest(files)
         return Repair("nothing but the manifest", contents={damaged: text}) if text else None
     paths = [Path(files.path(entry)) for entry in files.manifest.files]
-    if not damaged.exists() and inventory.read(files.manifest_path)[0].files not in ((), files.manifest.files):
+    if not damaged.exists() and inventory.read(files.manifest_path).manifest.files not in ((), files.manifest.files):
         return _plan_repair(files, Path(files.manifest_path), 0)  # The name may be what is damaged.
     later = paths[paths.index(damaged) :]
     lost_bytes = sum(each.stat().st_size for each in later if each.exists()) - offset

@@ -14,7 +14,6 @@ from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import ConfigError
 from pyredis_cluster.node.host.files import write_atomically
 from pyredis_cluster.node.main import run_node
-from pyredis_cluster.node.persistence.aof import inventory
 from pyredis_cluster.node.server.base import Server
 from pyredis_cluster.node.server.data_node import DataNode
 from pyredis_cluster.node.storage.codecs.errors import LoadError
@@ -77,8 +76,7 @@ def _admit_users(settings: dict[str, str], link: str, node: Server) -> None:
 
 def _record_clean_exit(node: DataNode) -> None:
     if node.shutdown.is_clean:
-        files = node.append_only.files
-        inventory.save(files.manifest_path, files.manifest, is_synced=True)
+        node.append_only.files.save_inventory(is_synced=True)
 
 
 def _exit_after_last_user(users: int, link: str) -> None:

@@ -184,6 +184,25 @@ def test_replica_rejects_a_part_of_the_aof_of_its_primary(world: World, kind: in
     assert replica.call("GET", "counter") == b"3"
 
 
+@pytest.mark.parametrize("preamble", ["yes", "no"])
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_foreign_base_is_rejected_before_the_first_write_after_a_rewrite(world: World, preamble: str) -> None:
+    node, other = world.data_nodes
+    other.call("REPLICAOF", "NO", "ONE")
+    for each, value in ((node, "own"), (other, "foreign" * 100)):
+        each.call("SET", "key", value)
+        each.call("CONFIG", "SET", "aof-use-rdb-preamble", preamble)
+        while each.data.append_only.files.manifest.base_number < 4:
+            each.call("BGREWRITEAOF")
+            world.scheduler.sleep(1)
+    base = f"{AOF_DIRECTORY}/{node.data.append_only.files.manifest.base.name}"
+    node.machine.cut_power()
+    put_file(node.machine.disk, base, read_file(other.machine.disk, base))
+    node.may_exit = True
+    node.start()
+    assert world.timeline.wait_for_line("is not a part of the AOF", 1)
+
+
 @pytest.mark.parametrize("page", [0, 1], ids=["first", "middle"])
 @simulated(topology="standalone", replicas=0, persistence="no")
 def test_server_starts_after_losing_a_page_of_its_last_write(world: World, page: int) -> None:

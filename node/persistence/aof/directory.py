@@ -32,8 +32,8 @@ class AofFiles:
         self._config = config
         self.manifest = Manifest()
         self._is_manifest_synced = True
-        self.synced_sizes: dict[FileEntry, int] = {}
-        """The sizes that the inventory had at the last `read`."""
+        self.recorded = inventory.Inventory(Manifest(), {})
+        """What the inventory had at the last `read`."""
         self.has_own_data = False
         """Whether the files exist and are this node's, rather than those of another that shares the directory."""
         self.lock = FileLock("appenddirname")
@@ -73,11 +73,12 @@ class AofFiles:
         """Read the manifest, if any, and upgrade a single-file AOF if `upgrade` is set. Raises LoadError."""
         path = self.manifest_path
         try:
-            self.manifest = Manifest()
+            self.manifest, self.recorded = Manifest(), inventory.Inventory(Manifest(), {})
             with contextlib.suppress(FileNotFoundError):
                 self.manifest = Manifest.parse(HOST.read_file(path))
                 self._is_manifest_synced = False  # The last process may have died just after it had replaced it.
-            self.synced_sizes = inventory.check(path, self.manifest) if self._config.aof_checksum else {}
+            if self._config.aof_checksum:
+                self.recorded = inventory.check(path, self.manifest)
         except OSError as error:
             raise LoadError(
                 f"Fatal error: can't open the AOF manifest file {path} for reading: {error.strerror}"
@@ -156,7 +157,13 @@ class AofFiles:
         sync_path(self.directory)
         self._replace_manifest(manifest)
         self.sync_manifest()
-        inventory.save(self.manifest_path, manifest)
+        self.save_inventory()
+
+    def save_inventory(self, *, is_synced: bool = False) -> None:
+        """Record the current files. With `is_synced`, the last one may not shrink either."""
+        # An upgraded single file has not been loaded yet, so its ID is unknown.
+        aof_id = self.id if self.manifest.increments else b""
+        inventory.save(self.manifest_path, self.manifest, aof_id, is_synced=is_synced)
 
     def _replace_manifest(self, manifest: Manifest) -> None:
         write_atomically(self.manifest_path, [manifest.text()], durable=False)

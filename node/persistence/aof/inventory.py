@@ -1,4 +1,4 @@
-"""A second record of the AOF's files, which shows a damaged manifest, and a file that has lost whole blocks.
+"""A second record of the AOF's files, which shows a damaged manifest, a shortened file and another AOF's base.
 
 It is a file of its own, so that the manifest stays exactly Redis's. It is written after the manifest, and never by
 Redis, so it may be out of date. But until a rewrite replaces the base, a manifest only ever gains files.
@@ -10,6 +10,7 @@ written before its fsync.
 import os
 from contextlib import suppress
 from pathlib import PurePath
+from typing import NamedTuple
 from zlib import crc32
 
 from ...host.files import write_atomically
@@ -20,34 +21,50 @@ from .manifest import BASE, FileEntry, Manifest
 SUFFIXES = _INVENTORY, _SYNCED = ".inventory", ".synced"
 
 
+class Inventory(NamedTuple):
+    """The recorded manifest, the size below which each complete file may not end, and the ID in those files."""
+
+    manifest: Manifest
+    sizes: dict[FileEntry, int]
+    aof_id: bytes = b""
+
+
 def locate(manifest_path: PurePath) -> PurePath:
     return manifest_path.with_suffix(_INVENTORY)
 
 
-def save(manifest_path: PurePath, manifest: Manifest, *, is_synced: bool = False) -> None:
+def save(manifest_path: PurePath, manifest: Manifest, aof_id: bytes, *, is_synced: bool = False) -> None:
     """Record a manifest, with the sizes of its complete files. With `is_synced`, the last one may not shrink either."""
     with suppress(OSError):
         complete = manifest.files[:-1] if manifest.increments and not is_synced else manifest.files
         sizes = b" ".join(b"%d" % HOST.stat(manifest_path.with_name(entry.name)).st_size for entry in complete)
-        text = b"%b\n%b" % (sizes, manifest.without_history().text())
+        text = b"%b#%b\n%b" % (sizes, aof_id, manifest.without_history().text())
         write_atomically(locate(manifest_path), [_add_checksum(text)])
 
 
-def read(manifest_path: PurePath) -> tuple[Manifest, list[int]]:
-    """Return the recorded manifest and sizes, which are empty if the record is missing or damaged. Raises OSError."""
-    sizes, _, lines = _read_checked(locate(manifest_path)).partition(b"\n")
-    return (Manifest.parse(lines), [*map(int, sizes.split())]) if lines else (Manifest(), [])
+def read(manifest_path: PurePath) -> Inventory:
+    """Return the record, which is empty if its file is missing or damaged. Raises OSError."""
+    header, _, lines = _read_checked(locate(manifest_path)).partition(b"\n")
+    sizes, _, aof_id = header.partition(b"#")
+    manifest = Manifest.parse(lines) if lines else Manifest()
+    return Inventory(manifest, dict(zip(manifest.files, map(int, sizes.split()), strict=False)), aof_id)
 
 
-def check(manifest_path: PurePath, manifest: Manifest) -> dict[FileEntry, int]:
-    """Return the sizes below which no file may end. Raises OSError, or DamageError if the manifest lacks a file."""
-    recorded, sizes = read(manifest_path)
+def check(manifest_path: PurePath, manifest: Manifest) -> Inventory:
+    """Return the record, or an empty one if it is of other files.
+
+    Raises:
+        OSError: If the record cannot be read.
+        DamageError: If the manifest lacks a recorded file.
+    """
+    record = read(manifest_path)
+    recorded = record.manifest
     is_rewritten = manifest.base is not None and (recorded.base is None or manifest.base.name != recorded.base.name)
     if is_rewritten or not any(HOST.exists(manifest_path.with_name(entry.name)) for entry in recorded.files):
-        return {}
+        return Inventory(Manifest(), {})
     if manifest.files[: len(recorded.files)] != recorded.files:
         raise DamageError(manifest_path, 0, f"it does not list the files in {locate(manifest_path).name}")
-    return dict(zip(recorded.files, sizes, strict=False))
+    return record
 
 
 def save_synced_size(manifest_path: PurePath, number: int, size: int, *, durable: bool = False) -> None:

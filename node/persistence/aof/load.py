@@ -89,7 +89,7 @@ class AofLoad:
                 reason = f"Unable to obtain the AOF file {entry.name} length. stat: {error.strerror}"
                 is_missing = isinstance(error, FileNotFoundError)
                 raise (DamageError(self._files.path(entry), 0, reason) if is_missing else LoadError(reason)) from None
-        if not self.bytes_total and not any(self._files.synced_sizes.values()):
+        if not self.bytes_total and not any(self._files.recorded.sizes.values()):
             return
         for index, entry in enumerate(files):
             started = monotonic()
@@ -131,13 +131,13 @@ class AofLoad:
             remedy = f"If it was shortened on purpose, delete {self._files.name}.synced"
             raise DamageError(path, commands.applied, f"{reader.synced_size} bytes of it had been synced. {remedy}")
         if is_damaged:
-            is_complete = is_last and reader.size >= self._files.synced_sizes.get(entry, 0)
+            is_complete = is_last and reader.size >= self._files.recorded.sizes.get(entry, 0)
             if is_complete and self._saved_bytes == self.bytes_total:
                 log.warning("%s is damaged at offset %d, but the RDB file has all its writes.", path, commands.applied)
                 raise SnapshotIsLaterError
             reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
             raise DamageError(path, commands.applied, f"{reason} reading the append only file {entry.name}")
-        if commands.applied < (size := self._files.synced_sizes.get(entry, 0)):
+        if commands.applied < (size := self._files.recorded.sizes.get(entry, 0)):
             raise DamageError(path, commands.applied, f"it had {size} bytes, according to {self._files.name}.inventory")
         if commands.applied < reader.size:
             if is_last and self.bytes_total - (reader.size - commands.applied) < self._saved_bytes:
@@ -160,7 +160,7 @@ class AofLoad:
             )
             size = None
         if size is None:
-            return 0 if self._first_with_id or files.synced_sizes else None
+            return 0 if self._first_with_id or files.recorded.sizes else None
         return size
 
     def _resume_stream(self) -> Client:
@@ -194,7 +194,11 @@ class AofLoad:
         named = re.search(rf"\.({entry.number}\.(base|incr))\.\w+$", entry.name)
         if part and named and named[1].encode() != part and self._context.config.aof_checksum:
             raise DamageError(self._files.path(entry), 0, "it is another file of the AOF, which has been renamed")
-        first = self._first_with_id
+        first, recorded_id = self._first_with_id, self._files.recorded.aof_id
+        # An incremental file gets its ID with its first write. Until then, only the inventory shows a foreign base.
+        if entry.kind == BASE and aof_id and recorded_id not in (b"", aof_id):
+            reason = f"it is not a part of the AOF in {self._files.name}.inventory"
+            raise DamageError(self._files.path(entry), 0, reason)
         if aof_id and first is None:
             self._first_with_id, self._files.id = entry, aof_id
         elif aof_id and first and aof_id != self._files.id and self._context.config.aof_checksum:

@@ -158,7 +158,7 @@ class AppendOnlyFile:
             if manifest != files.manifest:
                 files.put(manifest)
             else:
-                inventory.save(files.manifest_path, manifest)  # It may be missing, damaged or out of date.
+                files.save_inventory()  # It may be missing, damaged or out of date.
         except OSError as error:
             raise LoadError(f"Can't open the append-only file: {error}") from None
         log.info("%s AOF incr file %s on server start", verb, last.name)
