@@ -16,6 +16,7 @@ REVOKED_MAX: Final = 4096
 _PASSWORD: Final = SETTING, "requirepass"
 _KEYS: Final = (USERS,), _PASSWORD
 _ANY_PASSWORD: Final = b"#"
+_EMPTY_PASSWORD: Final = b"#" + hash_password(b"")
 _FLAGS: Final = b"on", b"off", b"nopass", b"sanitize-payload", b"skip-sanitize-payload"
 
 
@@ -68,6 +69,8 @@ def _find_logins(values: Writes) -> dict[bytes, bytes]:
     logins: dict[bytes, bytes] = {}
     for name, rules in _split_users(values):
         proofs = [rule for rule in rules if rule == b"nopass" or rule.startswith(b"#")] or [b"certificate"]
+        # An unset variable in a template gives the empty password, which protects no more than `nopass`.
+        proofs = [b"nopass" if proof == _EMPTY_PASSWORD else proof for proof in proofs]
         if name == DEFAULT_USER and (password := values.get(_PASSWORD)) is not None:
             proofs = [b"#" + hash_password(password) if password else b"nopass"]
         if b"on" in rules:

@@ -315,11 +315,12 @@ def test_outdated_file_restores_a_login_only_with_the_flag(world: World, proof: 
 
 
 @pytest.mark.parametrize("later", ["user bob on >old", "user bob on >new", "user bob off >old", ""])
+@pytest.mark.parametrize("proof", ["nopass", ">"])
 @in_cluster
-def test_user_that_had_a_password_gets_nopass_only_with_the_flag(world: World, later: str) -> None:
+def test_user_that_had_a_password_gets_nopass_only_with_the_flag(world: World, later: str, proof: str) -> None:
     for users in ("user bob on >old", later):
         start_runner(world, file_of(world.nodes, users=f"user guest on nopass\n{users}")).converge()
-    opened = file_of(world.nodes, users="user bob on nopass")
+    opened = file_of(world.nodes, users=f"user bob on {proof}")
     with pytest.raises(LossRefused, match="'bob' could log in again"):
         start_runner(world, opened).converge()
     start_runner(world, opened, allowed={Risk.REVOCATION}).converge()
