@@ -9,10 +9,12 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 from pyredis_cluster.node.commands.table import discover
+from pyredis_cluster.node.replication.restart_guard import HELLO_CHANNEL
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
 from ..admin.connections import in_parallel
 from ..admin.losses import Risk
+from ..admin.topology import Member
 from ..backup.layout import Layout, Servers, reject_unfinished_import
 from ..backup.records import DatabaseMap
 from ..backup.restore import check_memory, check_replicas
@@ -147,6 +149,7 @@ class LiveImport:
             for primary in source.shards:
                 if primary.info["role"] != "master":
                     raise OperatorError(f"{primary.address} is a replica. To cut over, name its primary.")
+                _reject_sentinels(primary)
                 primary.connection.call("CLIENT", "PAUSE", 0, "WRITE")  # Fails now if it is not permitted.
         infos = [primary.info for primary in source.shards]
         backlog_bytes = min(int(info.get("repl_backlog_size", 0)) for info in infos)
@@ -337,6 +340,17 @@ def _identify(source: Layout) -> list[tuple[object, ...]]:
         (primary.address, primary.info["role"], primary.info["master_replid"], source.slots_of(primary))
         for primary in source.shards
     ]
+
+
+def _reject_sentinels(primary: Member) -> None:
+    # 1. The pause blocks a Sentinel's hello, and the PINGs after it. 2. The Sentinels promote a replica.
+    # 3. That replica is not paused, and accepts writes that are never imported.
+    may_be_monitored = primary.is_standalone and primary.info.get("pubsub_channels") != "0"
+    if may_be_monitored and primary.connection.call("PUBSUB", "NUMSUB", HELLO_CHANNEL)[1]:
+        raise OperatorError(
+            f"Sentinel monitors {primary.address}. It would take the pause for a failure, and promote a replica whose "
+            "writes are not imported. Stop the Sentinels first, or stop the writers and import without --cutover."
+        )
 
 
 def _pause(source: Layout, seconds: int) -> None:

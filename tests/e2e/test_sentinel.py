@@ -135,3 +135,23 @@ def test_command_line_manages_a_group(tmp_path: Path) -> None:
 def test_verify_finds_no_violation(tmp_path: Path) -> None:
     result = run("verify", "--sentinel", "--faults", 7, "--rate", 200, "--seed", 1, "--output", tmp_path)
     assert result.exit_code == 0, result.output
+
+
+@pytest.mark.system
+def test_cutover_waits_until_the_sentinels_are_stopped(tmp_path: Path) -> None:
+    where = ("--dir", tmp_path / "target")
+    with patient_group(replicas=1) as group:
+        assert run("create", "--nodes", 1, "--port", 0, *where).exit_code == 0
+        try:
+            primary = group.primary
+            primary.call("SET", "key", "imported")
+            command = ("import", f"redis://127.0.0.1:{primary.port}", "--cutover", *where)
+            refusal = run(*command)
+            assert (refusal.exit_code, "Sentinel monitors" in refusal.output) == (1, True)
+            for sentinel in group.sentinels:
+                sentinel.kill()
+            wait_until(lambda: not primary.call("PUBSUB", "CHANNELS"), "the Sentinels have left")
+            assert run(*command).exit_code == 0
+            assert "imported" in run("call", *where, "GET", "key").output
+        finally:
+            run("destroy", "--yes", *where)
