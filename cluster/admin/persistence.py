@@ -12,6 +12,7 @@ from .survival import survives_stop
 from .topology import Member, Topology, on_each
 
 PERSISTENCE_SETTINGS = ("appendonly", "save", "shutdown-on-sigterm")
+SAVE_TIMEOUT_MS = 300_000
 
 
 class _Saving(IntEnum):
@@ -95,7 +96,7 @@ def list_stop_losses(stopping: Sequence[Member], staying: Sequence[Member]) -> I
     for node in stopping:
         if node.key_count and not any(_has_copy(other, of=node) for other in (*saving, *staying)):
             keys = counted(node.key_count, "key")
-            problem = f"{node.address} does not save its {keys} when it stops, and no other node would keep a copy"
+            problem = f"{node.address} does not save its {keys} when it stops, and no other node is known to keep them"
             yield Loss(Risk.DATA, problem, "Run `config set shutdown-on-sigterm save` first")
 
 
@@ -104,7 +105,15 @@ def _has_copy(node: Member, *, of: Member) -> bool:
     primary_ids = {each.myself.primary_id or each.node_id for each in (node, of)}
     # Under load, the offsets of linked nodes differ by when they were read.
     is_linked = any(each.info.get("master_link_status") == "up" for each in (node, of))
-    return (node.is_standalone or len(primary_ids) == 1) and (is_linked or not of.copy.is_better_than(node.copy))
+    # A later position proves nothing. 1. A replica is frozen. 2. Its primary restarts empty, under a new epoch.
+    is_ahead = node.info["master_replid"] == of.info["master_replid"] and not of.copy.is_better_than(node.copy)
+    return (node.is_standalone or len(primary_ids) == 1) and (is_linked or is_ahead)
+
+
+def save_before_stop(node: Member) -> None:
+    """Take a snapshot if a node has keys that it would not save when it stops. Raises OperatorError."""
+    if node.key_count and not survives_stop(_read_persistence(node)):
+        node.connection.call("SAVE", timeout_ms=SAVE_TIMEOUT_MS)
 
 
 def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:

@@ -1,16 +1,19 @@
 """The cluster that the command line or the dashboard acts on."""
 
+import signal
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..admin.acl import read_login
 from ..admin.catalog import LOGIN_ENTRIES, read_catalog
-from ..admin.connections import Access
+from ..admin.connections import Access, AdminConnection
+from ..admin.persistence import save_before_stop
 from ..admin.plan import Address
 from ..admin.sentinel import GroupStatus, ProcessStatus, read_group
-from ..admin.topology import ClusterIdentity, Topology, choose_seed, read_topology
+from ..admin.topology import ClusterIdentity, Topology, choose_seed, read_member, read_topology
 from ..errors import LaunchError, NodeRefused, NodeUnreachable
+from . import processes
 from .directory import directory_arguments
 from .launcher import LaunchedCluster, LaunchedNode
 
@@ -50,6 +53,25 @@ class Target:
                 member.connection.close()
                 seeds.sort(key=lambda seed: seed != member.address)
         return seeds
+
+    def remove_local_node(self, node: LaunchedNode) -> Path:
+        """Stop a node that has left the cluster, and return where its files are kept. They have all of its keys.
+
+        Raises:
+            LaunchError: If it cannot save its keys. It is left running.
+        """
+        local = self.require_local()
+        if node.process is not None and node.alive:
+            processes.send_signal(node.process, signal.SIGCONT)  # A frozen replica may have the last copy.
+            try:
+                with AdminConnection(Address(local.host, node.port), self.access) as link, suppress(NodeUnreachable):
+                    save_before_stop(read_member(link))
+            except NodeRefused as error:
+                raise LaunchError(
+                    f"node {node.port} has left the cluster, but is left running, because its keys may be unsaved: "
+                    f"{error}. Stop it with `stop`, and then run `del-node {node.port}`."
+                ) from None
+        return local.remove_node(node)
 
     def describe_lost_identities(self, topology: Topology) -> list[str]:
         """See `LaunchedCluster.describe_lost_identities`."""

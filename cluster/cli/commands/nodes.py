@@ -174,7 +174,7 @@ def del_node_command(
             operator.console.print(f"{name} had already left the cluster")
         if launched is None or keep_process:
             return
-        if (kept := target.require_local().remove_node(launched)).exists():
+        if (kept := target.remove_local_node(launched)).exists():
             operator.console.print(f"The files of node {launched.port} are kept in {kept}", soft_wrap=True)
 
 

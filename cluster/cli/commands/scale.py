@@ -117,5 +117,5 @@ def _carry_out(
     runner.converge()
     with local.lock(), interrupts.deferred():
         for node in [node for node in local.nodes if node.port in plan.leaving]:
-            kept = local.remove_node(node)
+            kept = target.remove_local_node(node)
             operator.console.print(f"The files of node {node.port} are kept in {kept}", soft_wrap=True)

@@ -288,3 +288,29 @@ def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple
         assert call(cluster, "GET", "b") == b"unsaved"
     finally:
         LaunchedCluster.load(cluster.directory).destroy()
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path, is_frozen: bool) -> None:
+    where = ("--dir", tmp_path / "cluster")
+    settings = ("--set", "save=", "--set", "cluster-node-timeout=1000")
+    assert run("create", "--nodes", 2, "--witnesses", 1, *settings, "--port", 0, *where).exit_code == 0
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    primary, replica, _ = cluster.nodes
+    try:
+        with Connection("127.0.0.1", primary.port) as link:
+            link.call("SET", "k", "only copy")
+            assert link.call("WAIT", 1, 0) == 1
+        assert run("kill", "--signal", "STOP", replica.port, *where).exit_code == 0
+        assert run("kill", primary.port, *where).exit_code == 0
+        cluster.start([primary], Access())
+        wait_until(lambda: b"cluster_state:ok" in call(cluster, "CLUSTER", "INFO"), "the empty primary serves")
+        call(cluster, "CONFIG", "SET", "repl-diskless-sync-delay", 600)
+        if not is_frozen:
+            assert run("kill", "--signal", "CONT", replica.port, *where).exit_code == 0
+            wait_until(lambda: b"wait_bgsave" in call(cluster, "INFO"), "the replica waits for its full sync")
+            assert "does not save its 1 key" in run("stop", replica.port, *where).output
+        assert run("del-node", replica.port, *where).exit_code == 0
+        assert any(b"only copy" in path.read_bytes() for path in cluster.directory.glob("removed-node-*/*.rdb"))
+    finally:
+        LaunchedCluster.load(cluster.directory).destroy()
