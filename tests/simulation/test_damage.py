@@ -200,7 +200,7 @@ def test_foreign_base_is_rejected_before_the_first_write_after_a_rewrite(world: 
     put_file(node.machine.disk, base, read_file(other.machine.disk, base))
     node.may_exit = True
     node.start()
-    assert world.timeline.wait_for_line("is not a part of the AOF", 1)
+    assert world.timeline.wait_for_line("is not a part of this AOF", 1)
 
 
 @pytest.mark.parametrize("page", [0, 1], ids=["first", "middle"])

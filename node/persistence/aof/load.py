@@ -138,11 +138,15 @@ class AofLoad:
             reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
             raise DamageError(path, commands.applied, f"{reason} reading the append only file {entry.name}")
         if commands.applied < (size := self._files.recorded.sizes.get(entry, 0)):
-            raise DamageError(path, commands.applied, f"it had {size} bytes, according to {self._files.name}.inventory")
+            raise DamageError(path, commands.applied, self._cite_inventory(f"it had {size} bytes"))
         if commands.applied < reader.size:
             if is_last and self.bytes_total - (reader.size - commands.applied) < self._saved_bytes:
                 raise SnapshotIsLaterError
             self._handle_truncation(entry, commands.applied, is_last)
+
+    def _cite_inventory(self, problem: str) -> str:
+        remedy = "If you have replaced the whole AOF on purpose, delete the inventory"
+        return f"{problem}, according to {self._files.name}.inventory. {remedy}"
 
     def _find_synced_size(self, entry: FileEntry) -> int | None:
         files = self._files
@@ -197,8 +201,7 @@ class AofLoad:
         first, recorded_id = self._first_with_id, self._files.recorded.aof_id
         # An incremental file gets its ID with its first write. Until then, only the inventory shows a foreign base.
         if entry.kind == BASE and aof_id and recorded_id not in (b"", aof_id):
-            reason = f"it is not a part of the AOF in {self._files.name}.inventory"
-            raise DamageError(self._files.path(entry), 0, reason)
+            raise DamageError(self._files.path(entry), 0, self._cite_inventory("it is not a part of this AOF"))
         if aof_id and first is None:
             self._first_with_id, self._files.id = entry, aof_id
         elif aof_id and first and aof_id != self._files.id and self._context.config.aof_checksum:
