@@ -14,7 +14,6 @@ from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
 
 from ..admin.connections import in_parallel
 from ..admin.losses import Risk
-from ..admin.topology import Member
 from ..backup.layout import Layout, Servers, reject_unfinished_import
 from ..backup.records import DatabaseMap
 from ..backup.restore import check_memory, check_replicas
@@ -149,8 +148,8 @@ class LiveImport:
             for primary in source.shards:
                 if primary.info["role"] != "master":
                     raise OperatorError(f"{primary.address} is a replica. To cut over, name its primary.")
-                _reject_sentinels(primary)
                 primary.connection.call("CLIENT", "PAUSE", 0, "WRITE")  # Fails now if it is not permitted.
+            _reject_sentinels(source)
         infos = [primary.info for primary in source.shards]
         backlog_bytes = min(int(info.get("repl_backlog_size", 0)) for info in infos)
         if self._job.follows and backlog_bytes < BACKLOG_ADVISED_BYTES:
@@ -281,6 +280,7 @@ class LiveImport:
         return self._drain(source, CATCH_UP_S)
 
     def _cut_over(self, source: Layout, pause_s: int) -> list[tuple[int, bytes]]:
+        _reject_sentinels(source)  # One may have started during the copy.
         self._paused_at = time.monotonic()
         _pause(source, TRIAL_PAUSE_S)
         with self._job.source.read() as paused:
@@ -342,9 +342,10 @@ def _identify(source: Layout) -> list[tuple[object, ...]]:
     ]
 
 
-def _reject_sentinels(primary: Member) -> None:
+def _reject_sentinels(source: Layout) -> None:
     # 1. The pause blocks a Sentinel's hello, and the PINGs after it. 2. The Sentinels promote a replica.
     # 3. That replica is not paused, and accepts writes that are never imported.
+    primary = source.shards[0]
     may_be_monitored = primary.is_standalone and primary.info.get("pubsub_channels") != "0"
     if may_be_monitored and primary.connection.call("PUBSUB", "NUMSUB", HELLO_CHANNEL)[1]:
         raise OperatorError(

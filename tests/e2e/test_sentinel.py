@@ -12,6 +12,7 @@ import redis
 import trio
 from pyredis_cluster import AsyncioClusterClient, ClusterClient, TrioClusterClient
 from pyredis_cluster.client.core import sentinel as sentinel_routing
+from pyredis_cluster.importer.live import LiveImport
 from pyredis_cluster.testing import LocalSentinel
 
 from tests.cluster.cli.test_cli import run
@@ -138,7 +139,12 @@ def test_verify_finds_no_violation(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_cutover_waits_until_the_sentinels_are_stopped(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_noticed_late", [False, True])
+def test_cutover_waits_until_the_sentinels_are_stopped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_noticed_late: bool
+) -> None:
+    if is_noticed_late:  # As if the Sentinels had started during the copy.
+        monkeypatch.setattr(LiveImport, "_check_source", lambda *_: None)
     where = ("--dir", tmp_path / "target")
     with patient_group(replicas=1) as group:
         assert run("create", "--nodes", 1, "--port", 0, *where).exit_code == 0
