@@ -323,8 +323,14 @@ def _keep_copy_on_disk(topology: Topology, leaving: NodeView) -> Iterator[Loss]:
         )
 
 
+def save_keys(node: Member) -> None:
+    """Make sure that a node's keys are on its disk, even with `save ""`. Raises OperatorError."""
+    if node.key_count and not _has_working_aof(node) and not _take_snapshot(node):
+        raise OperatorError(f"the snapshot of {node.address} has failed. Its log has the reason")
+
+
 def _has_working_aof(member: Member) -> bool:
-    is_complete = member.info["aof_enabled"] == "1" and member.info["aof_initial_rewrite_pending"] == "0"
+    is_complete = member.info["aof_enabled"] == "1" and member.info.get("aof_initial_rewrite_pending") != "1"
     return is_complete and member.copy.is_healthy
 
 

@@ -1,6 +1,6 @@
 """Find the steps that would lose keys because a node has neither an AOF nor save points."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
 
 from .._util.terminal import counted
@@ -9,10 +9,9 @@ from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .settings import predict_settings, read_settings
 from .survival import survives_stop
-from .topology import Member, Topology, on_each
+from .topology import Member, Topology
 
 PERSISTENCE_SETTINGS = ("appendonly", "save", "shutdown-on-sigterm")
-SAVE_TIMEOUT_MS = 300_000
 
 
 class _Saving(IntEnum):
@@ -84,36 +83,12 @@ def list_departure_losses(
         yield Loss(Risk.DATA, problem, f"Give {others[0].address} `appendonly` or `save` first")
 
 
-def list_stop_losses(stopping: Sequence[Member], staying: Sequence[Member]) -> Iterator[Loss]:
-    """Yield a loss for each stopping node whose keys would remain neither on a disk nor on a running node.
-
-    A node whose settings cannot be read is assumed to save its keys, so that it can still be stopped.
-    """
-    settings = on_each(_read_persistence, stopping)
-    saving = [
-        node for node, each in zip(stopping, settings, strict=True) if not isinstance(each, dict) or survives_stop(each)
-    ]
-    for node in stopping:
-        if node.key_count and not any(_has_copy(other, of=node) for other in (*saving, *staying)):
-            keys = counted(node.key_count, "key")
-            problem = f"{node.address} does not save its {keys} when it stops, and no other node is known to keep them"
-            yield Loss(Risk.DATA, problem, "Run `config set shutdown-on-sigterm save` first")
-
-
-def _has_copy(node: Member, *, of: Member) -> bool:
-    """Return whether a node has the data of another. Standalone servers count as one shard."""
-    primary_ids = {each.myself.primary_id or each.node_id for each in (node, of)}
-    # Under load, the offsets of linked nodes differ by when they were read.
-    is_linked = any(each.info.get("master_link_status") == "up" for each in (node, of))
-    # A later position proves nothing. 1. A replica is frozen. 2. Its primary restarts empty, under a new epoch.
-    is_ahead = node.info["master_replid"] == of.info["master_replid"] and not of.copy.is_better_than(node.copy)
-    return (node.is_standalone or len(primary_ids) == 1) and (is_linked or is_ahead)
-
-
-def save_before_stop(node: Member) -> None:
-    """Take a snapshot if a node has keys that it would not save when it stops. Raises OperatorError."""
-    if node.key_count and not survives_stop(_read_persistence(node)):
-        node.connection.call("SAVE", timeout_ms=SAVE_TIMEOUT_MS)
+def list_stop_losses(node: Member) -> Iterator[Loss]:
+    """Yield a loss if a node would not save its keys when it stops, unless it is a replica with a working link."""
+    # A primary's replicas do not count. 1. A replica lags, or is stopped too. 2. The primary's last writes are lost.
+    if node.key_count and node.info.get("master_link_status") != "up" and not survives_stop(_read_persistence(node)):
+        problem = f"{node.address} does not save its {counted(node.key_count, 'key')} when it stops"
+        yield Loss(Risk.DATA, problem, "Run `CONFIG SET shutdown-on-sigterm save` on that node first")
 
 
 def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:

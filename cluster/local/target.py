@@ -8,11 +8,11 @@ from pathlib import Path
 from ..admin.acl import read_login
 from ..admin.catalog import LOGIN_ENTRIES, read_catalog
 from ..admin.connections import Access, AdminConnection
-from ..admin.persistence import save_before_stop
+from ..admin.membership import save_keys
 from ..admin.plan import Address
 from ..admin.sentinel import GroupStatus, ProcessStatus, read_group
 from ..admin.topology import ClusterIdentity, Topology, choose_seed, read_member, read_topology
-from ..errors import LaunchError, NodeRefused, NodeUnreachable
+from ..errors import LaunchError, NodeRefused, NodeUnreachable, OperatorError
 from . import processes
 from .directory import directory_arguments
 from .launcher import LaunchedCluster, LaunchedNode
@@ -65,11 +65,11 @@ class Target:
             processes.send_signal(node.process, signal.SIGCONT)  # A frozen replica may have the last copy.
             try:
                 with AdminConnection(Address(local.host, node.port), self.access) as link, suppress(NodeUnreachable):
-                    save_before_stop(read_member(link))
-            except NodeRefused as error:
+                    save_keys(read_member(link))
+            except OperatorError as error:
                 raise LaunchError(
                     f"node {node.port} has left the cluster, but is left running, because its keys may be unsaved: "
-                    f"{error}. Stop it with `stop`, and then run `del-node {node.port}`."
+                    f"{error}. Stop it with `stop` or `kill`, and then run `del-node {node.port}`."
                 ) from None
         return local.remove_node(node)
 

@@ -5,6 +5,7 @@ import signal
 from collections import deque
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext, suppress
+from itertools import chain
 
 import click
 from pyredis_cluster.gossip.model.slots import slot_ranges
@@ -14,11 +15,11 @@ from ..._util import interrupts
 from ..._util.invocation import format_command
 from ..._util.terminal import counted
 from ...admin.connections import Access, AdminConnection, in_parallel
-from ...admin.losses import Risk, require_allowed
+from ...admin.losses import Loss, Risk, require_allowed
 from ...admin.persistence import list_stop_losses
 from ...admin.plan import Address
 from ...admin.sentinel import wait_for_group
-from ...admin.topology import Member, Topology, read_member, read_topology
+from ...admin.topology import read_member, read_topology
 from ...errors import LaunchError, OperatorError
 from ...local import processes
 from ...local.directory import directory_arguments
@@ -143,22 +144,15 @@ def stop(
 def _require_keys_kept(
     cluster: LaunchedCluster, stopping: Sequence[LaunchedNode], access: Access, allowed: Collection[Risk]
 ) -> None:
-    """Raise LossRefused if stopping these nodes would lose keys. Nodes that cannot be read are left out."""
+    """Raise LossRefused if one of the nodes would lose its keys. A node that cannot be read can still be stopped."""
 
-    def read(node: LaunchedNode) -> Member | None:
-        connection = AdminConnection(Address(cluster.host, node.port), access)
-        try:
-            return read_member(connection, allow_standalone=True)
-        except OperatorError:
-            connection.close()
-            return None
+    def list_losses(node: LaunchedNode) -> list[Loss]:
+        with suppress(OperatorError), AdminConnection(Address(cluster.host, node.port), access) as connection:
+            return [*list_stop_losses(read_member(connection, allow_standalone=True))]
+        return []
 
-    servers = [node for node in cluster.nodes if node.alive and not node.is_sentinel]
-    ports = {node.port for node in stopping}
-    with Topology({each.node_id: each for each in in_parallel(read, servers) if each}) as topology:
-        leaving = [each for each in topology.members.values() if each.address.port in ports]
-        staying = [each for each in topology.members.values() if each.address.port not in ports]
-        require_allowed(list_stop_losses(leaving, staying), allowed)
+    servers = [node for node in stopping if node.alive and not node.is_sentinel]
+    require_allowed(chain.from_iterable(in_parallel(list_losses, servers)), allowed)
 
 
 def _stop(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[LaunchedNode]) -> None:

@@ -260,11 +260,12 @@ def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tup
     assert run("create", *layout, "--set", setting, "--port", 0, *where).exit_code == 0
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     try:
-        assert run("restart", *where).exit_code == 0
         servers = [node.port for node in cluster.nodes if not node.is_sentinel]
         assert run("call", *where, "SET", "k", "unsaved").exit_code == 0
         assert run("stop", servers[2], *where).exit_code == 0
-        for command in (["restart"], ["stop"], ["stop", *servers[:2]]):
+        with Connection("127.0.0.1", servers[1]) as replica:  # It may lag, so its saving protects nothing.
+            replica.call("CONFIG", "SET", "shutdown-on-sigterm", "save")
+        for command in (["restart"], ["stop"], ["stop", servers[0]]):
             result = run(*command, *where)
             assert (result.exit_code, "does not save its 1 key" in result.output) == (1, True)
         assert run("start", *where).exit_code == 0
@@ -280,10 +281,11 @@ def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple
     assert run("create", *layout, "--set", "save=", "--port", 0, *where).exit_code == 0
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     try:
+        assert run("restart", *where).exit_code == 0
         call(cluster, "SET", "b", "unsaved")
         refusal = run("restart", cluster.nodes[0].port, *where)
         assert refusal.exit_code == 1
-        assert run(*" ".join(refusal.output.split()).split("`")[1].split(), *where).exit_code == 0
+        call(cluster, *refusal.output.split("`")[1].split())
         assert run("restart", *where).exit_code == 0
         assert call(cluster, "GET", "b") == b"unsaved"
     finally:
@@ -312,5 +314,34 @@ def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path
             assert "does not save its 1 key" in run("stop", replica.port, *where).output
         assert run("del-node", replica.port, *where).exit_code == 0
         assert any(b"only copy" in path.read_bytes() for path in cluster.directory.glob("removed-node-*/*.rdb"))
+    finally:
+        LaunchedCluster.load(cluster.directory).destroy()
+
+
+def test_removed_node_that_cannot_save_is_left_running(tmp_path: Path) -> None:
+    where = ("--dir", tmp_path / "cluster")
+    assert (
+        run(
+            "create", "--nodes", 3, "--replicas", 2, "--set", "enable-protected-configs=yes", "--port", 0, *where
+        ).exit_code
+        == 0
+    )
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    replica = cluster.nodes[2]
+    try:
+        with Connection("127.0.0.1", cluster.nodes[0].port) as link:
+            link.call("SET", "k", "v")
+            assert link.call("WAIT", 2, 0) == 2
+        with Connection("127.0.0.1", replica.port) as link:
+            link.call("CONFIG", "SET", "dbfilename", "blocked.rdb")
+        (cluster.node_directory(replica.port) / "blocked.rdb").mkdir()
+        result = run("del-node", replica.port, *where)
+        assert (result.exit_code, "is left running" in " ".join(result.output.split()), replica.alive) == (
+            1,
+            True,
+            True,
+        )
+        assert run("kill", replica.port, *where).exit_code == 0
+        assert run("del-node", replica.port, *where).exit_code == 0
     finally:
         LaunchedCluster.load(cluster.directory).destroy()
