@@ -408,7 +408,7 @@ def test_a_replica_is_added_to_the_primary_that_is_named(directory: Path) -> Non
 
 def test_stop_ends_all_processes_and_start_brings_the_cluster_back(directory: Path) -> None:
     handles = [node.process for node in LaunchedCluster.load(directory).nodes if node.process is not None]
-    assert "0 of 6 run" in run("stop", "--dir", directory).output
+    assert "0 of 6 run" in run("stop", "--allow-data-loss", "--dir", directory).output  # It saves nothing.
     assert not any(processes.is_alive(handle) for handle in handles)
     assert f"`pyredis-cluster start --dir {directory}` to start it" in run("status", "--dir", directory).output
     result = run("start", "--dir", directory)
