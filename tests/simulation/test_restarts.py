@@ -215,6 +215,31 @@ def test_voter_remembers_a_handoff_that_the_source_has_forgotten(world: World) -
     assert target.call("GET", "b") == b"moved"
 
 
+@pytest.mark.xfail(strict=True, reason="a majority that has forgotten a handoff confirms the former owner")
+@simulated(topology="cluster", shards=3, replicas=0, persistence="always")
+def test_majority_with_old_nodes_conf_files_keeps_the_keys_of_a_moved_slot(world: World) -> None:
+    source, target, voter = world.nodes
+    slot = key_slot(b"b")
+    old = {node: read_file(node.machine.disk, NODES_FILE) for node in (source, target)}
+    source.call("SET", "b", "moved")
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
+    wait_for(world, lambda: not voter.core.nodes[source.core.myself.id].owned >> slot & 1)
+    settle(world)
+    expected = b"moved"
+    with world.partition([voter]):
+        for node, content in old.items():
+            node.machine.cut_power()
+            put_file(node.machine.disk, NODES_FILE, content)
+        for node in old:
+            node.start()
+        world.scheduler.sleep(2)
+        with suppress(OperatorError):
+            source.call("SET", "b", "later")
+            expected = b"later"
+    settle(world)
+    assert target.call("GET", "b") == expected
+
+
 @simulated(topology="cluster", replicas=2, persistence="always")
 def test_primary_that_returns_without_a_quorum_is_flushed_only_on_purpose(world: World) -> None:
     primary = world.nodes[0]
