@@ -25,7 +25,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 
-from .test_cli import run
+from .test_cli import run, succeed
 from .test_program import PROGRAM
 
 pytestmark = pytest.mark.system
@@ -257,20 +257,20 @@ def test_interrupted_del_node_finishes(cluster: LaunchedCluster, monkeypatch: py
 )
 def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tuple[object, ...], setting: str) -> None:
     where = ("--dir", tmp_path / "cluster")
-    assert run("create", *layout, "--set", setting, "--port", 0, *where).exit_code == 0
+    succeed("create", *layout, "--set", setting, "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     try:
         servers = [node.port for node in cluster.nodes if not node.is_sentinel]
-        assert run("call", *where, "SET", "k", "unsaved").exit_code == 0
-        assert run("stop", servers[2], *where).exit_code == 0
+        succeed("call", *where, "SET", "k", "unsaved")
+        succeed("stop", servers[2], *where)
         with Connection("127.0.0.1", servers[1]) as replica:  # It may lag, so its saving protects nothing.
             replica.call("CONFIG", "SET", "shutdown-on-sigterm", "save")
         for command in (["restart"], ["stop"], ["stop", servers[0]]):
             result = run(*command, *where)
             assert (result.exit_code, "does not save its 1 key" in result.output) == (1, True)
-        assert run("start", *where).exit_code == 0
+        succeed("start", *where)
         assert "unsaved" in run("call", *where, "GET", "k").output
-        assert run("stop", "--allow-data-loss", *where).exit_code == 0
+        succeed("stop", "--allow-data-loss", *where)
     finally:
         LaunchedCluster.load(cluster.directory).destroy()
 
@@ -278,15 +278,15 @@ def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tup
 @pytest.mark.parametrize("layout", [("--nodes", 2, "--replicas", 0), ("--standalone",)])
 def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple[object, ...]) -> None:
     where = ("--dir", tmp_path / "cluster")
-    assert run("create", *layout, "--set", "save=", "--port", 0, *where).exit_code == 0
+    succeed("create", *layout, "--set", "save=", "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     try:
-        assert run("restart", *where).exit_code == 0
+        succeed("restart", *where)
         call(cluster, "SET", "b", "unsaved")
         refusal = run("restart", cluster.nodes[0].port, *where)
         assert refusal.exit_code == 1
         call(cluster, *refusal.output.split("`")[1].split())
-        assert run("restart", *where).exit_code == 0
+        succeed("restart", *where)
         assert call(cluster, "GET", "b") == b"unsaved"
     finally:
         LaunchedCluster.load(cluster.directory).destroy()
@@ -296,23 +296,23 @@ def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple
 def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path, is_frozen: bool) -> None:
     where = ("--dir", tmp_path / "cluster")
     settings = ("--set", "save=", "--set", "cluster-node-timeout=1000")
-    assert run("create", "--nodes", 2, "--witnesses", 1, *settings, "--port", 0, *where).exit_code == 0
+    succeed("create", "--nodes", 2, "--witnesses", 1, *settings, "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     primary, replica, _ = cluster.nodes
     try:
         with Connection("127.0.0.1", primary.port) as link:
             link.call("SET", "k", "only copy")
             assert link.call("WAIT", 1, 0) == 1
-        assert run("kill", "--signal", "STOP", replica.port, *where).exit_code == 0
-        assert run("kill", primary.port, *where).exit_code == 0
+        succeed("kill", "--signal", "STOP", replica.port, *where)
+        succeed("kill", primary.port, *where)
         cluster.start([primary], Access())
         wait_until(lambda: b"cluster_state:ok" in call(cluster, "CLUSTER", "INFO"), "the empty primary serves")
         call(cluster, "CONFIG", "SET", "repl-diskless-sync-delay", 600)
         if not is_frozen:
-            assert run("kill", "--signal", "CONT", replica.port, *where).exit_code == 0
+            succeed("kill", "--signal", "CONT", replica.port, *where)
             wait_until(lambda: b"wait_bgsave" in call(cluster, "INFO"), "the replica waits for its full sync")
             assert "does not save its 1 key" in run("stop", replica.port, *where).output
-        assert run("del-node", replica.port, *where).exit_code == 0
+        succeed("del-node", replica.port, *where)
         assert any(b"only copy" in path.read_bytes() for path in cluster.directory.glob("removed-node-*/*.rdb"))
     finally:
         LaunchedCluster.load(cluster.directory).destroy()
@@ -320,12 +320,7 @@ def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path
 
 def test_removed_node_that_cannot_save_is_left_running(tmp_path: Path) -> None:
     where = ("--dir", tmp_path / "cluster")
-    assert (
-        run(
-            "create", "--nodes", 3, "--replicas", 2, "--set", "enable-protected-configs=yes", "--port", 0, *where
-        ).exit_code
-        == 0
-    )
+    succeed("create", "--nodes", 3, "--replicas", 2, "--set", "enable-protected-configs=yes", "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     replica = cluster.nodes[2]
     try:
@@ -336,12 +331,10 @@ def test_removed_node_that_cannot_save_is_left_running(tmp_path: Path) -> None:
             link.call("CONFIG", "SET", "dbfilename", "blocked.rdb")
         (cluster.node_directory(replica.port) / "blocked.rdb").mkdir()
         result = run("del-node", replica.port, *where)
-        assert (result.exit_code, "is left running" in " ".join(result.output.split()), replica.alive) == (
-            1,
-            True,
-            True,
-        )
-        assert run("kill", replica.port, *where).exit_code == 0
-        assert run("del-node", replica.port, *where).exit_code == 0
+        assert result.exit_code == 1
+        assert "is left running" in " ".join(result.output.split())
+        assert replica.alive
+        succeed("kill", replica.port, *where)
+        succeed("del-node", replica.port, *where)
     finally:
         LaunchedCluster.load(cluster.directory).destroy()

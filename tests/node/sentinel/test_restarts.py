@@ -31,6 +31,12 @@ def follow(replica: Node, upstream: Node) -> None:
     replica.call("REPLICAOF", upstream.address.host, upstream.address.port)
 
 
+def complete_failover(world: World, sentinel: Node) -> None:
+    request_failover(sentinel)
+    assert world.timeline.wait_for_line("+failover-end", 10)
+    settle(world)
+
+
 def has_set_aside(node: Node, key: bytes) -> bool:
     return any(key in file.data for name, file in node.machine.disk.root.walk() if "set-aside-" in name)
 
@@ -475,9 +481,7 @@ def test_replica_counts_once_after_its_power_cut(world: World) -> None:
 )
 def test_stray_does_not_win_because_the_primary_restarts_as_its_replica(world: World, is_restarted: bool) -> None:
     stray, [sentinel] = world.data_nodes[0], world.sentinels
-    request_failover(sentinel)
-    assert world.timeline.wait_for_line("+failover-end", 10)
-    settle(world)
+    complete_failover(world, sentinel)
     primary, good = sorted(world.data_nodes[1:], key=lambda node: node.data.state.is_replica)
     sentinel.process.freeze()
     if is_restarted:
@@ -508,9 +512,7 @@ def test_stray_does_not_win_because_the_primary_restarts_as_its_replica(world: W
 )
 def test_primary_that_has_restarted_as_a_replica_cannot_choose_a_stray(world: World) -> None:
     good, [sentinel] = world.data_nodes[0], world.sentinels
-    request_failover(sentinel)
-    assert world.timeline.wait_for_line("+failover-end", 10)
-    settle(world)
+    complete_failover(world, sentinel)
     primary, stray = sorted(world.data_nodes[1:], key=lambda node: node.data.state.is_replica)
     primary.call("SET", "key", 1)
     wait_for(world, lambda: good.call("GET", "key"))
@@ -627,9 +629,7 @@ def test_chained_replica_keeps_the_writes_of_a_primary_that_an_operator_had_chos
 )
 def test_follower_of_a_restarted_stray_does_not_count_as_in_sync(world: World) -> None:
     stray, [sentinel] = world.data_nodes[0], world.sentinels
-    request_failover(sentinel)
-    assert world.timeline.wait_for_line("+failover-end", 10)
-    settle(world)
+    complete_failover(world, sentinel)
     primary, follower = sorted(world.data_nodes[1:], key=lambda node: node.data.state.is_replica)
     primary.call("SET", "early", "x" * 1000)  # The others get beyond the Sentinel's last report of the primary.
     wait_for(world, lambda: stray.call("GET", "early") and follower.call("GET", "early"))
@@ -680,9 +680,7 @@ def test_writes_of_a_demoted_stray_do_not_outrank_the_primarys(world: World) -> 
 def test_stray_does_not_win_by_restarting_again(world: World) -> None:
     """Its second start loads the writes of its first, which then look like those of the primary."""
     (stray, primary), [sentinel] = world.data_nodes, world.sentinels
-    request_failover(sentinel)
-    assert world.timeline.wait_for_line("+failover-end", 10)
-    settle(world)
+    complete_failover(world, sentinel)
     sentinel.process.freeze()
     shut_down(stray)
     primary.call("SET", "later", 1)
@@ -731,9 +729,7 @@ def test_chosen_stray_wins_with_a_snapshot_from_before_the_choice(world: World) 
 )
 def test_failover_waits_for_a_primary_that_loads_its_data_as_a_replica(world: World) -> None:
     (stray, primary), [sentinel] = world.data_nodes, world.sentinels
-    request_failover(sentinel)
-    assert world.timeline.wait_for_line("+failover-end", 10)
-    settle(world)
+    complete_failover(world, sentinel)
     stray.call("REPLICAOF", "NO", "ONE")
     primary.call("SET", "later", 1)
     primary.call("SAVE")
