@@ -55,7 +55,9 @@ class Target:
         return seeds
 
     def remove_local_node(self, node: LaunchedNode) -> Path:
-        """Stop a node that has left the cluster, and return where its files are kept. They have all of its keys.
+        """Stop a node that has left the cluster, and return where its files are kept.
+
+        The node saves its keys first, unless it does not answer.
 
         Raises:
             LaunchError: If it cannot save its keys. It is left running.
