@@ -299,6 +299,9 @@ class Durability:
             return reply() or rejection
         return reply() or self.blocking.block_until(client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection)
 
+    def is_member(self, node_id: str) -> bool:
+        return node_id in self._core.nodes
+
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:
             with CORE_SECTION:

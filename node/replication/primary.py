@@ -365,14 +365,20 @@ class PrimarySide:
             if self.backlog is not None:
                 link.push(self.backlog)
 
+    def _list_online(self) -> list[ReplicaLink]:
+        """Return the links that count as copies. A node that its cluster has removed can no longer take over."""
+        shard, online = self._replication.hooks.shard, [link for link in self.links.values() if link.in_sync]
+        return [link for link in online if not link.node_id or shard.is_member(link.node_id)] if shard else online
+
     def count_acknowledged(self, offset: int) -> int:
         """Return how many online replicas have acknowledged `offset`."""
-        loaded = (link for link in self.links.values() if link.in_sync and link.has_acknowledged)
-        return len({link.replica for link in loaded if link.ack_offset >= offset})
+        return len(
+            {link.replica for link in self._list_online() if link.has_acknowledged and link.ack_offset >= offset}
+        )
 
     def count_synced(self, offset: int) -> int:
         """Return how many online replicas have fsynced `offset`."""
-        return len({link.replica for link in self.links.values() if link.in_sync and link.synced_offset >= offset})
+        return len({link.replica for link in self._list_online() if link.synced_offset >= offset})
 
     def request_acks(self) -> None:
         """Send one REPLCONF GETACK at the end of this event-loop iteration."""
@@ -384,7 +390,7 @@ class PrimarySide:
         """Return how many online replicas have sent an ACK within `min-replicas-max-lag`."""
         config = self._config
         oldest_ms = self._clock.monotonic_ms - config.min_replicas_max_lag * 1000
-        return len({link.replica for link in self.links.values() if link.in_sync and link.ack_time_ms >= oldest_ms})
+        return len({link.replica for link in self._list_online() if link.ack_time_ms >= oldest_ms})
 
     def update_admission_check(self) -> None:
         """Reject or allow writes according to `min-replicas-to-write`, and to what the replicas can apply."""

@@ -122,6 +122,17 @@ def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: W
 
 
 @pytest.mark.exhaustive
+@simulated(topology="cluster", replicas=2, persistence="always")
+def test_wait_does_not_count_a_removed_node_that_still_replicates(world: World) -> None:
+    primary, _, removed = world.data_nodes
+    with primary.connect() as connection:
+        assert connection.pipeline([["SET", "k", "v"], ["WAIT", 2, 0], ["WAITAOF", 0, 2, 0]]) == [b"OK", 2, [1, 2]]
+        primary.call("CLUSTER", "FORGET", removed.core.myself.id)
+        assert connection.pipeline([["WAIT", 2, 50], ["WAITAOF", 0, 2, 50]]) == [1, [1, 1]]
+    assert len(primary.data.replication.primary.links) == 2
+
+
+@pytest.mark.exhaustive
 @simulated(topology="standalone", replicas=1)
 def test_waitaof_does_not_count_a_replica_without_an_aof_at_offset_0(world: World) -> None:
     assert world.data_nodes[0].call("WAITAOF", 0, 1, 50) == [0, 0]
