@@ -49,6 +49,10 @@ class LocalReplication(ABC):
     def in_sync(self) -> bool:
         """Return whether this replica's link to its primary is up."""
 
+    def is_receiving(self) -> bool:
+        """Return whether a snapshot or writes can still arrive on this replica's link."""
+        return self.in_sync()
+
     def has_partial_transaction(self) -> bool:
         """Return whether this replica has applied only part of a transaction."""
         return False

@@ -32,9 +32,11 @@ CAN_LEAD: Final = 8
 LEADING: Final = 16
 DAMAGED: Final = 32
 CANDIDATE: Final = 64
-"""The flags of a `CopyStatus`. The position of a copy that is LOADING or LEADING may still rise.
+RECEIVING: Final = 128
+"""The flags of a `CopyStatus`. The position of a copy that is LOADING, LEADING or RECEIVING may still rise.
 
-A CANDIDATE has an open ballot to replace its primary. See `recovery.rule.Copy` for the others.
+A CANDIDATE has an open ballot to replace its primary. A RECEIVING replica has sent PSYNC on a link that is still open.
+See `recovery.rule.Copy` for the others.
 """
 FLAG_NAMES: Final = {
     LOADING: "loading",

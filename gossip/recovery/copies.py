@@ -18,6 +18,7 @@ from ..model.position import (
     LEADING,
     LOADING,
     NO_DATA,
+    RECEIVING,
     UNHEALTHY,
     CopyStatus,
     Position,
@@ -80,6 +81,7 @@ class Copies:
         else:
             flags |= CAN_LEAD if self._may_stand() else 0
             flags |= INTACT if not is_partial and self._is_intact() else 0
+            flags |= RECEIVING if data.is_receiving() else 0
         shard_id, config_epoch, epoch, offset = data.position()
         return CopyStatus(shard_tag(shard_id), config_epoch, epoch, offset, flags)
 
@@ -271,6 +273,10 @@ class Copies:
         A restarted primary may have loaded an old snapshot, so any replica may have later data. The deadline keeps a
         dead replica from holding the shard down.
         """
+        if self._clock.now_ms < asked_at_ms + self._config.rejoin_delay_ms:
+            # 1. A sends data to B, and crashes. 2. A restarts without that data. 3. B reports before it has read the
+            # data. If A led now, it would overwrite the later copy that B is about to have.
+            reports |= {node: Copy(node.id, None) for node in reports if node.has_reported(RECEIVING)}
         intact = self._find_intact(reports, self._myself, reported_since_ms=NEVER)
         for node, copy in reports.items():
             is_in_time = self._is_in_time(node, asked_at_ms)

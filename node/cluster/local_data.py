@@ -47,6 +47,9 @@ class LocalData(LocalReplication):
     def in_sync(self) -> bool:
         return self._replication.link_up
 
+    def is_receiving(self) -> bool:
+        return self._replication.link is not None and self._replication.link.has_sent_psync
+
     def is_handing_off(self) -> bool:
         # The core may ask before the migrations exist.
         return self.has_loaded and self._get_handoffs().is_handing_off

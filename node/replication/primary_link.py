@@ -308,6 +308,11 @@ class PrimaryLink(Owner):
         return self._journal.offset + len(self._unapplied) + len(self._postponed)
 
     @property
+    def has_sent_psync(self) -> bool:
+        """Whether the connection is open, and what arrives on it is data."""
+        return self._connection is not None and self._connection.owner is self
+
+    @property
     def streaming(self) -> bool:
         """Whether the sync is complete and the command stream is being received."""
         return self.state is LinkState.CONNECTED
