@@ -429,7 +429,7 @@ class ClusterCore:
     # Confirmation
 
     def start_convergence_check(self) -> ConvergenceCheck:
-        return ConvergenceCheck(self.config, self.clock, self.view, self.durability, self.detector)
+        return ConvergenceCheck(self.config, self.clock, self.view, self.durability, self.detector, self._copy_status)
 
     def update_health(self) -> None:
         """Confirm this node if possible, and recompute `cluster_state`."""

@@ -1,9 +1,11 @@
 """Check that this node's view of the cluster is current, before it acts on a view that may be stale."""
 
+from collections.abc import Callable
 from math import inf
 
 from ..model.config import ClusterConfig
 from ..model.member import ClusterNode
+from ..model.position import LEADING, LOADING, CopyStatus
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.registry import Registry
@@ -22,17 +24,22 @@ class ConvergenceCheck:
     A reply with another digest never counts, however long this node has waited: 1. B replaces A. 2. A returns, and its
     state exchanges fail. 3. If A served, it would lose those writes as soon as it heard of B.
 
+    A primary that may have an outdated nodes.conf counts only if all voters agree: 1. A hands a slot to B. 2. Both
+    restart with old files while C is cut off. 3. If they confirmed each other, A would serve the slot without its keys.
+
     A learner needs the same digest as one voter, so that it knows all members, and replies from a majority, which
     show that they know it. In sync mode it needs the same digest as a majority, so that it knows every in-sync set.
     """
 
     def __init__(
-        self, config: ClusterConfig, clock: Clock, view: ClusterView, registry: Registry, detector: Detector
-    ) -> None:
+        self, config: ClusterConfig, clock: Clock, view: ClusterView, registry: Registry, detector: Detector,
+        get_own_copy: Callable[[], CopyStatus],
+    ) -> None:  # fmt: skip
         self._config = config
         self._clock = clock
         self._view = view
         self._registry = registry
+        self._get_own_copy = get_own_copy
         self._myself = view.myself
         self._last_probe_before = detector.last_probe
         self._quorum_since_ms: float | None = None
@@ -47,14 +54,15 @@ class ConvergenceCheck:
 
     def is_reached(self) -> bool:
         """Return whether the check has succeeded. Call it after each input. O(voters)."""
-        agreeing = in_reach = own_vote = 1 if self._myself.id in self._view.voter_ids() else 0
-        before = self._last_probe_before
-        answered = [node for node in self._view.voters() if node.answered > before]
-        in_reach += len(answered)
-        agreeing += len([node for node in answered if node.agreed > before])
+        voters, before = self._view.voters(), self._last_probe_before
+        in_reach = [node for node in voters if node.answered > before or node is self._myself]
+        supporters = [node for node in in_reach if node.agreed > before or node is self._myself]
+        agreeing = len(supporters)
         if self._myself.is_learner:
-            needed = self._view.majority() if self._registry.is_sync else own_vote + 1
-            return in_reach >= self._view.majority() and agreeing >= needed
+            needed = self._view.majority() if self._registry.is_sync else 1 + (self._myself in supporters)
+            return len(in_reach) >= self._view.majority() and agreeing >= needed
+        if agreeing < len(voters):
+            agreeing -= sum(map(self._may_be_outdated, supporters))
         learners = self._unheard_learners()  # They may have become voters.
         if agreeing >= self._view.majority(learners) and (agreeing > 1 or self._another_agrees()):
             return True
@@ -74,7 +82,7 @@ class ConvergenceCheck:
         voters = [node for node in self._view.voters() if node is not self._myself]
         latest = max(voters, key=lambda node: node.answered, default=self._myself)
         if latest.answered_digest == self._view.digest:
-            return [node for node in voters if not self._agrees(node)]
+            return [node for node in voters if not self._agrees(node) or self._may_be_outdated(node)]
         unheard = [node for node in voters if node.answered <= self._last_probe_before]
         return unheard if len(unheard) >= self._view.majority() else []
 
@@ -85,6 +93,13 @@ class ConvergenceCheck:
 
     def _agrees(self, node: ClusterNode) -> bool:
         return node.agreed > self._last_probe_before
+
+    def _may_be_outdated(self, node: ClusterNode) -> bool:
+        """Return whether a restarted primary has data from a config epoch that its record lacks, or cannot tell yet."""
+        copy = self._get_own_copy() if node is self._myself else node.copy
+        if copy is None or copy.flags & LEADING or not node.is_primary or self._config.allow_data_loss:
+            return False
+        return bool(copy.flags & LOADING) or copy.position(node.record.shard_id).config_epoch > node.config_epoch
 
     def _another_agrees(self) -> bool:
         """Return whether another member agrees, or there is none."""

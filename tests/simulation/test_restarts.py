@@ -215,9 +215,11 @@ def test_voter_remembers_a_handoff_that_the_source_has_forgotten(world: World) -
     assert target.call("GET", "b") == b"moved"
 
 
-@pytest.mark.xfail(strict=True, reason="a majority that has forgotten a handoff confirms the former owner")
-@simulated(topology="cluster", shards=3, replicas=0, persistence="always")
-def test_majority_with_old_nodes_conf_files_keeps_the_keys_of_a_moved_slot(world: World) -> None:
+@pytest.mark.parametrize("load_delay_us", [0, 3_000_000], ids=["loaded", "loading"])
+@simulated(
+    topology="cluster", shards=3, replicas=0, persistence="always", directives={"cluster-require-full-coverage": "no"}
+)
+def test_majority_with_old_nodes_conf_files_keeps_the_keys_of_a_moved_slot(world: World, load_delay_us: int) -> None:
     source, target, voter = world.nodes
     slot = key_slot(b"b")
     old = {node: read_file(node.machine.disk, NODES_FILE) for node in (source, target)}
@@ -230,6 +232,7 @@ def test_majority_with_old_nodes_conf_files_keeps_the_keys_of_a_moved_slot(world
         for node, content in old.items():
             node.machine.cut_power()
             put_file(node.machine.disk, NODES_FILE, content)
+        target.arguments += "--key-load-delay", str(load_delay_us)
         for node in old:
             node.start()
         world.scheduler.sleep(2)
@@ -238,6 +241,54 @@ def test_majority_with_old_nodes_conf_files_keeps_the_keys_of_a_moved_slot(world
             expected = b"later"
     settle(world)
     assert target.call("GET", "b") == expected
+
+
+@simulated(topology="cluster", shards=1, replicas=2, persistence="always")
+def test_primary_with_an_old_nodes_conf_leads_without_the_other_nodes_only_on_purpose(world: World) -> None:
+    *_, primary = [node for node in world.nodes if not node.core.myself.is_primary]
+    primary.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: primary.core.myself.is_primary)
+    settle(world)
+    absent, replica = (node for node in world.nodes if node is not primary)
+    old = {node: read_file(node.machine.disk, NODES_FILE) for node in (primary, replica)}
+    absent.call("CLUSTER", "FAILOVER")
+    wait_for(world, lambda: absent.core.myself.is_primary)
+    settle(world)
+    for node in world.nodes:
+        node.machine.cut_power()
+    for node, content in old.items():
+        put_file(node.machine.disk, NODES_FILE, content)
+        node.start()
+    world.scheduler.sleep(6)
+    with pytest.raises(OperatorError, match="CLUSTERDOWN"):
+        primary.call("SET", "key", 1)
+    primary.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
+    wait_for(world, lambda: primary.core.health.ok)
+
+
+@simulated(topology="cluster", shards=2, persistence="rdb", directives={"repl-diskless-sync": "no"})
+def test_restarted_primary_waits_for_the_snapshot_that_it_had_sent(world: World) -> None:
+    (primary, replica), _ = world.list_shards()
+    world.network.buffer_bytes = 1 << 20
+    primary.call("SAVE")
+    saved = read_file(primary.machine.disk, RDB_FILE)
+    with world.stall_streams([replica], [primary]):
+        replica.machine.cut_power()
+        replica.start()
+        primary.call("SET", "b", "sent")
+        primary.call("DEBUG", "CHANGE-REPL-ID")
+    wait_for(world, lambda: replica.is_ready and replica.data.replication.link.transfer)
+    replica.data.replication.link._set_reading(False)
+    assert world.timeline.wait_for_line("Synchronization with replica", 1)
+    world.scheduler.sleep(0.01)
+    primary.machine.cut_power()
+    put_file(primary.machine.disk, RDB_FILE, saved)
+    primary.start()
+    wait_for(world, lambda: primary.is_ready and primary.core.health.confirmed)
+    world.scheduler.sleep(0.1)
+    replica.data.replication.link._set_reading(True)
+    settle(world)
+    assert [node.call("KEYS", "b") for node in (primary, replica)] == [[b"b"], [b"b"]]
 
 
 @simulated(topology="cluster", replicas=2, persistence="always")
