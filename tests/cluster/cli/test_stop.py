@@ -275,6 +275,27 @@ def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tup
         LaunchedCluster.load(cluster.directory).destroy()
 
 
+@pytest.mark.parametrize("source", ["config file", "catalog"])
+def test_node_that_cannot_be_read_is_judged_by_its_files(tmp_path: Path, source: str) -> None:
+    where, wrong_login = ("--dir", tmp_path / "cluster"), ("--password", "wrong")
+    settings = ("--set", "save=") if source == "config file" else ()
+    succeed("create", "--nodes", 1, "--set", "requirepass=right", *settings, "--port", 0, *where)
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    try:
+        if source == "catalog":
+            succeed("config", "set", *where, "save", "")
+        succeed("call", *where, "SET", "k", "unsaved")
+        for command in ("stop", "restart"):
+            result = run(command, *wrong_login, *where)
+            assert (result.exit_code, "does not save its keys" in result.output) == (1, True)
+        succeed("config", "set", *where, "save", "3600 1")
+        succeed("stop", *wrong_login, *where)
+        succeed("start", *where)
+        assert "unsaved" in run("call", *where, "GET", "k").output
+    finally:
+        LaunchedCluster.load(cluster.directory).destroy()
+
+
 @pytest.mark.parametrize("layout", [("--nodes", 2, "--replicas", 0), ("--standalone",)])
 def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple[object, ...]) -> None:
     where = ("--dir", tmp_path / "cluster")
