@@ -59,6 +59,10 @@ LATE_MS: Final = 100
 """A tick that is overdue by more than this means that the process was paused or starved."""
 BATCH_MAX: Final = 64
 """The most datagrams that a driver passes in before it takes their effects, and serves its clients."""
+_OLD_NODES_CONF: Final = (
+    "nodes.conf is older than the data. Until another node has corrected it, this node counts toward a majority only "
+    "if all voters agree. If the missing voters are gone for good, set `cluster-allow-data-loss yes` on the others."
+)
 _PING: Final = int(Kind.PING)
 _PONG: Final = int(Kind.PONG)
 _GOSSIP: Final = int(Kind.GOSSIP)
@@ -117,7 +121,7 @@ class ClusterCore:
             clock, view, outbox, registry, detector, handoff, saved, self._is_standing, restarted=has_restarted
         )
         self.reservation = EpochReservation(rng, clock, view, outbox, handoff, voter)
-        self.config_epoch = ConfigEpoch(view, records, handoff, self.reservation)
+        self.config_epoch = ConfigEpoch(replication, view, records, handoff, self.reservation)
         self.key_migration = KeyMigration(rng, replication, clock, view, outbox, health, handoff, self.config_epoch)
 
         self.acceptor = acceptor = Acceptor(view, outbox, registry, voter)
@@ -348,6 +352,8 @@ class ClusterCore:
         """
         self.advance(now_ms)
         self.copies.announce()
+        if self.config_epoch.is_below_data():
+            self.outbox.log("warning", _OLD_NODES_CONF)
         if self.myself.is_primary:
             if is_from_journal:
                 self.key_migration.abandon()

@@ -266,6 +266,28 @@ def test_primary_with_an_old_nodes_conf_leads_without_the_other_nodes_only_on_pu
     wait_for(world, lambda: primary.core.health.ok)
 
 
+@simulated(
+    topology="cluster", shards=3, replicas=0, persistence="always", directives={"cluster-require-full-coverage": "no"}
+)
+def test_majority_suffices_again_after_all_nodes_have_forgotten_an_epoch(world: World) -> None:
+    source, target, voter = world.nodes
+    old = {node: read_file(node.machine.disk, NODES_FILE) for node in world.nodes}
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", target.core.myself.id)
+    wait_for(world, lambda: target.core.myself.owned & 1)
+    settle(world)
+    for node, content in old.items():
+        node.machine.cut_power()
+        put_file(node.machine.disk, NODES_FILE, content)
+    for node in world.nodes:
+        node.start()
+    settle(world)
+    world.scheduler.sleep(2)
+    for node in (target, voter):
+        node.machine.cut_power()
+    target.start()
+    wait_for(world, lambda: target.is_ready and target.core.health.ok and source.core.health.ok)
+
+
 @simulated(topology="cluster", shards=2, persistence="rdb", directives={"repl-diskless-sync": "no"})
 def test_restarted_primary_waits_for_the_snapshot_that_it_had_sent(world: World) -> None:
     (primary, replica), _ = world.list_shards()
