@@ -183,11 +183,16 @@ class Failover:
             )
             return node.is_fresh or node.is_refusing or is_silent
 
+        def may_give_up(writer: DataServer) -> bool:
+            # 1. An operator asks for a lossless switch. 2. The primary's replies to this Sentinel are held up.
+            # 3. It still acknowledges writes, which a promotion without a handover would lose.
+            return is_state_known(writer) and (self.is_forced or not self.is_manual or self._election.is_odown)
+
         def can_decide() -> object:
             if not old.is_fresh:
-                # 1. An operator asks for a lossless switch. 2. The primary's replies to this Sentinel are held up.
-                # 3. It still acknowledges writes, which a promotion without a handover would lose.
-                return is_state_known(old) and (self.is_forced or not self.is_manual or self._election.is_odown)
+                return may_give_up(old)
+            if any(old.follows(node) and not (node.is_fresh or may_give_up(node)) for node in group.replicas):
+                return False  # The other Sentinels may have made that server the primary meanwhile.
             if old.report.is_loading and not (old.report.is_primary or self.is_forced):
                 return False  # It has restarted as a replica, and may be loading the latest data.
             return not group.is_primary_behind or choose_replacement(

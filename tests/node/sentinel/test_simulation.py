@@ -131,6 +131,27 @@ def test_manual_failover_loses_no_write_if_only_its_sentinel_stops_hearing_the_p
     assert not group.find_lost_writes()
 
 
+@exhaustive
+@simulated_group(replicas=1)
+def test_delayed_manual_failover_does_not_promote_the_replica_of_a_newer_primary(world: World) -> None:
+    group = Group(world)
+    (old, new), (late, *others) = group.servers, group.sentinels
+    with world.partition([late], [new, *others]):
+        with world.partition([late], [old]):
+            request_failover(late)
+            request_failover(others[0])
+            group.wait_for_event("+failover-end")
+            for sentinel in others:
+                sentinel.process.freeze()  # Their hellos would end the attempt.
+            while not (late.monitor.failover.state == "select_slave" and late.monitor.group.replicas[0].is_down):
+                group.sleep(0.1)
+        group.sleep(6)
+    for sentinel in others:
+        sentinel.process.thaw()
+    assert group.count("+promoted-slave") == 1
+    assert not group.find_lost_writes()
+
+
 @with_seeds(0, 6, 60)
 @simulated_group(replicas=1)
 def test_manual_failover_loses_no_write_whenever_the_primary_falters(world: World, seed: int) -> None:
