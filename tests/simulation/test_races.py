@@ -122,6 +122,23 @@ def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: W
 
 
 @pytest.mark.exhaustive
+@simulated(topology="cluster", replicas=2, is_sync=True, persistence="always")
+def test_replica_stays_in_sync_when_its_old_link_ends(world: World) -> None:
+    primary, replica, _ = world.data_nodes
+    links = primary.data.replication.primary.links
+    [old] = (link for link in links.values() if link.node_id == replica.core.myself.id)
+    for sock in replica.process.descriptors.values():
+        if isinstance(sock, StreamSocket) and sock.peer and sock.peer.address == primary.client_endpoint:
+            sock.release = lambda: None  # Its FIN is lost.
+    replica.call("CLIENT", "KILL", "TYPE", "master")
+    wait_for(world, lambda: sum(link.has_acknowledged for link in links.values()) == 3)
+    chosen = primary.core.leadership.chosen
+    primary.call("CLIENT", "KILL", "ID", old.client.id)
+    world.scheduler.sleep(2)
+    assert primary.core.leadership.chosen == chosen
+
+
+@pytest.mark.exhaustive
 @simulated(topology="cluster", replicas=2, persistence="always")
 def test_wait_does_not_count_a_removed_node_that_still_replicates(world: World) -> None:
     primary, _, removed = world.data_nodes
