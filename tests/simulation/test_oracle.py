@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable
 from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.node.protocol.reply import OK
 
 from tests.node.sentinel.group import kill, request_failover
 from tests.simulator.nodes import checks
@@ -197,6 +198,23 @@ def test_repeated_migrate_changes_nothing_after_a_field_has_expired_on_both_side
     settle(world)
     assert target.call("HKEYS", "b") == [b"kept"]
     truth.check()
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_migrate_may_find_its_value_on_the_target_but_not_leave_another(world: World, is_stored: bool) -> None:
+    truth, (source, target), slot = Truth(world), world.nodes, key_slot(b"b")
+    source.call("SET", "b", "moved")
+    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
+    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
+    with target.connect() as connection:
+        connection.pipeline([["ASKING"], ["SET", "b", "moved" if is_stored else "other"]])
+    if not is_stored:
+        target.data.context.table.find([b"restore-asking"]).function = lambda client, args: OK
+    failures: list[str] = []
+    truth._keys._fail = lambda kind, text: failures.append(text)
+    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000, "REPLACE")
+    assert any("has arrived as" in text for text in failures) != is_stored
 
 
 @simulated(topology="sentinel", persistence="always", slow_s=0.15)

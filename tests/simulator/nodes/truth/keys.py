@@ -40,8 +40,6 @@ class Keys:
             elif command is None:
                 self._check_expired(copy, key, old, new)
                 self._add(key, _Write(new, copy.shard))
-                if old and self._arrivals.get(key) is old and key.slot in copy.data.cluster.core.slot_map.importing:
-                    self._arrivals[key] = new  # A repeated MIGRATE may then change nothing on the target.
             elif self._has_ceded(copy, key.slot):
                 self._fail("lost-write", f"{copy} has changed {key} after another shard has taken its slot")
             elif command.name == "migrate" and old is not None:
@@ -51,9 +49,14 @@ class Keys:
                 # A replaced source has sent a stray copy, or `fix` has discarded one. The owner's value must stay.
                 version.is_move, self._arrivals[key] = True, new
             elif self._is_served_by(copy, key.slot) or self._is_allowed(key, old):
-                if command.name == "restore-asking":
-                    version.is_move, self._arrivals[key] = True, new
+                version.is_move |= command.name == "restore-asking"
                 self._add(key, _Write(new, copy.shard, version if version in copy.shard.history else None))
+
+    def on_restored(self, copy: Copy, database: int, name: bytes) -> None:
+        """Record what the target of a MIGRATE has stored. If it had the same value already, no version shows that."""
+        for entry in copy.content:
+            if entry.key[:2] == (database, name):
+                self._arrivals[entry.key] = entry
 
     def on_rewind(self, shard: Shard, changes: Changes) -> None:
         """Allow the entries that a shard has gone back to, unless those are leftovers of a slot that has moved."""

@@ -205,6 +205,8 @@ class Truth:
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
+        if call.command.name == "restore-asking" and call.reply == b"+OK\r\n":
+            self._keys.on_restored(copy, call.client.db.index, call.args[1])
         if write is not None and copy.content is not before:
             changes = compare(before, copy.content).values()
             if not all(may_expire_to(old, new, self._versions.now_ms) for old, new in changes):
