@@ -33,9 +33,11 @@ class ConfigEpoch:
             self.renew_epoch()
 
     def is_below_data(self) -> bool:
-        """Return whether this primary's data is from a later config epoch than its record, as with an old nodes.conf."""
+        """Return whether this primary's data has a later config epoch than its record, as with an old nodes.conf."""
         mine, data = self._myself, self._replication
-        return mine.is_primary and not data.loading() and data.position_in(mine.record.shard_id)[0] > mine.config_epoch
+        if not mine.is_primary or data.loading():
+            return False
+        return data.position_in(mine.record.shard_id).config_epoch > mine.config_epoch
 
     def _is_claim_forgotten(self) -> bool:
         """Return whether no voter can restore the record under which this primary's data was written.
