@@ -6,8 +6,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyredis_cluster.node.cluster.catalog import store
-from pyredis_cluster.node.cluster.catalog.model import SETTING
 from pyredis_cluster.node.config.kinds import quote_argument
 from pyredis_cluster.node.config.table import PATH_LINES
 from pyredis_cluster.node.protocol.quoting import split_args
@@ -16,7 +14,6 @@ from .._util.files import write_atomically
 from ..admin.settings import canonical_name
 from ..errors import LaunchError
 from .directory import (
-    CATALOG_NAME,
     CLUSTER_FROM_NODE,
     CONFIG_NAME,
     DEFAULT_DIRECTORY,
@@ -109,18 +106,6 @@ def find_log(directory: Path) -> Path:
         if path.parent != Path("/dev") and path.is_file():
             return path
     return directory / LOG_NAME
-
-
-def read_saved_settings(directory: Path) -> dict[str, str]:
-    """Return the last value of each directive in a node's redis.conf and catalog, as far as those can be read."""
-    settings = {}
-    with suppress(OSError):
-        for name, value in _read_config(directory / CONFIG_NAME):
-            settings[name.lower()] = os.fsdecode(b" ".join(split_args(os.fsencode(value)) or []))
-    with suppress(OSError, ValueError):
-        for (name,), entry in store.read_saved(directory / CATALOG_NAME).catalog.select(SETTING).items():
-            settings[str(name)] = os.fsdecode(entry.value)
-    return settings
 
 
 def _read_config(path: Path) -> list[tuple[str, str]]:

@@ -19,11 +19,9 @@ from ...admin.losses import Loss, Risk, require_allowed
 from ...admin.persistence import list_stop_losses
 from ...admin.plan import Address
 from ...admin.sentinel import wait_for_group
-from ...admin.survival import survives_stop
 from ...admin.topology import read_member, read_topology
 from ...errors import LaunchError, OperatorError
 from ...local import processes
-from ...local.config_file import read_saved_settings
 from ...local.directory import directory_arguments
 from ...local.launcher import LaunchedCluster, LaunchedNode
 from ...local.locate import find_named_node, local_clusters
@@ -146,17 +144,17 @@ def stop(
 def _require_keys_kept(
     cluster: LaunchedCluster, stopping: Sequence[LaunchedNode], access: Access, allowed: Collection[Risk]
 ) -> None:
-    """Raise LossRefused if one of the nodes would lose its keys. A node that cannot be read is judged by its files."""
+    """Raise LossRefused if one of the nodes would lose its keys, or cannot be asked."""
 
     def list_losses(node: LaunchedNode) -> list[Loss]:
+        assert node.process is not None
+        processes.send_signal(node.process, signal.SIGCONT)  # A frozen node has to run in order to stop, too.
         try:
             with AdminConnection(Address(cluster.host, node.port), access) as connection:
                 return [*list_stop_losses(read_member(connection, allow_standalone=True))]
-        except OperatorError as error:
-            if survives_stop({"appendonly": "no"} | read_saved_settings(cluster.node_directory(node.port))):
-                return []
-            problem = f"node {node.port} does not save its keys when it stops, and may have some: {error}"
-            return [Loss(Risk.DATA, problem.rstrip("."))]
+        except OperatorError as error:  # Its files would not tell, because they may differ from the running settings.
+            problem = f"cannot check that node {node.port} saves its keys when it stops: {str(error).rstrip('.')}"
+            return [Loss(Risk.DATA, problem, "Nothing was stopped. Fix that")] if node.alive else []
 
     servers = [node for node in stopping if node.alive and not node.is_sentinel]
     require_allowed(chain.from_iterable(in_parallel(list_losses, servers)), allowed)

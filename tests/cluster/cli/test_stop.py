@@ -119,7 +119,8 @@ def test_shutdown_that_exceeds_the_timeout_continues(cluster: LaunchedCluster, m
     with socket.create_connection(("127.0.0.1", port)) as sock:
         sock.sendall(b'EVAL "while true do end" 0\r\n')
         wait_until(lambda: "Slow script" in cluster.log_path(port).read_text(), "the node is busy")
-        assert "is still running" in run("stop", "--dir", cluster.directory).output
+        assert "cannot check" in run("stop", "--dir", cluster.directory).output
+        assert "is still running" in run("stop", "--allow-data-loss", "--dir", cluster.directory).output
         call(cluster, "SCRIPT", "KILL")
     assert not processes.wait_until_gone([node.process for node in cluster.nodes if node.process], START_TIMEOUT_S)
 
@@ -275,21 +276,16 @@ def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tup
         LaunchedCluster.load(cluster.directory).destroy()
 
 
-@pytest.mark.parametrize("source", ["config file", "catalog"])
-def test_node_that_cannot_be_read_is_judged_by_its_files(tmp_path: Path, source: str) -> None:
+def test_node_that_cannot_be_asked_is_stopped_only_with_the_flag(tmp_path: Path) -> None:
     where, wrong_login = ("--dir", tmp_path / "cluster"), ("--password", "wrong")
-    settings = ("--set", "save=") if source == "config file" else ()
-    succeed("create", "--nodes", 1, "--set", "requirepass=right", *settings, "--port", 0, *where)
+    succeed("create", "--nodes", 1, "--set", "requirepass=right", "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     try:
-        if source == "catalog":
-            succeed("config", "set", *where, "save", "")
         succeed("call", *where, "SET", "k", "unsaved")
         for command in ("stop", "restart"):
             result = run(command, *wrong_login, *where)
-            assert (result.exit_code, "does not save its keys" in result.output) == (1, True)
-        succeed("config", "set", *where, "save", "3600 1")
-        succeed("stop", *wrong_login, *where)
+            assert (result.exit_code, "cannot check" in result.output, cluster.nodes[0].alive) == (1, True, True)
+        succeed("stop", "--allow-data-loss", *wrong_login, *where)
         succeed("start", *where)
         assert "unsaved" in run("call", *where, "GET", "k").output
     finally:
