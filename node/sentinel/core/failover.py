@@ -75,6 +75,7 @@ class Failover:
         self._group = group
         self._election = election
         self._old = group.primary
+        self._down_at_start = [node for node in group.nodes if node.is_down]
         self._fenced_link: InstanceLink | None = None
         self._steps = self._run()
 
@@ -191,7 +192,8 @@ class Failover:
         def can_decide() -> object:
             if not old.is_fresh:
                 return may_give_up(old)
-            if any(old.follows(node) and not (node.is_fresh or may_give_up(node)) for node in group.replicas):
+            upstreams = [node for node in group.replicas if old.follows(node) and node not in self._down_at_start]
+            if not all(node.is_fresh or may_give_up(node) for node in upstreams):
                 return False  # The other Sentinels may have made that server the primary meanwhile.
             if old.report.is_loading and not (old.report.is_primary or self.is_forced):
                 return False  # It has restarted as a replica, and may be loading the latest data.

@@ -291,7 +291,9 @@ def _collect_positions(group: Group, trunk: Lineage) -> Positions:
     positions = {node: Position(0, 0, node.report.lineage.find_shared_offset(trunk)) for node in _list_reporting(group)}
     # After the FAILOVER command, a server feeds the former primary, and they differ only by when they were asked. Only
     # a working link shows that: servers that cannot rewrite their configuration return to such roles when they restart.
-    is_fed = primary.report.is_link_up and any(each.report.is_primary and primary.follows(each) for each in positions)
+    # The replication ID identifies that server, which the former primary may follow under another name.
+    writers = [each.report.replid for each in positions if each.report.is_primary]
+    is_fed = primary.report.is_link_up and primary.report.replid in writers
     if primary in positions and is_fed:
         positions |= {node: positions[primary] for node in positions if node.report.replid == primary.report.replid}
     return positions

@@ -152,6 +152,46 @@ def test_delayed_manual_failover_does_not_promote_the_replica_of_a_newer_primary
     assert not group.find_lost_writes()
 
 
+def switch_by_hand(group: Group, address: tuple[str, int]) -> None:
+    """Make the second server the primary without a loss. The first follows it under this address."""
+    old, new, *_ = group.servers
+    old.call("CLIENT", "PAUSE", 5000, "WRITE")
+    group.sleep(1)
+    new.call("REPLICAOF", "NO", "ONE")
+    old.call("REPLICAOF", *address)
+    old.call("CLIENT", "UNPAUSE")
+    group.sleep(1)
+
+
+@exhaustive
+@simulated_group(replicas=1)
+def test_manual_failover_keeps_a_primary_that_its_predecessor_follows_under_an_alias(world: World) -> None:
+    group = Group(world)
+    (old, new), sentinel = group.servers, group.sentinels[0]
+    switch_by_hand(group, group.add_alias(new))
+    with world.partition([sentinel], [old]):
+        request_failover(sentinel)
+        group.sleep(0.3)
+    with world.partition([sentinel], [new]):  # The follower's report is the later one, and has the higher offset.
+        new.call("SET", "counter", "x" * 1000)
+        group.wait_for_event("+selected-slave", 0)
+        assert sentinel.monitor.failover.selected.address.port == new.address.port
+    assert group.wait_until_stable() is new
+
+
+@exhaustive
+@simulated_group()
+def test_manual_failover_does_not_wait_for_a_successor_that_is_down(world: World) -> None:
+    group = Group(world)
+    (_, new, _), sentinel = group.servers, group.sentinels[0]
+    switch_by_hand(group, new.client_endpoint)
+    kill(new)
+    group.sleep(DOWN_AFTER_S + 1.5)
+    request_failover(sentinel)
+    group.sleep(3)
+    assert group.count("+promoted-slave") == 1
+
+
 @with_seeds(0, 6, 60)
 @simulated_group(replicas=1)
 def test_manual_failover_loses_no_write_whenever_the_primary_falters(world: World, seed: int) -> None:
