@@ -120,6 +120,7 @@ class Followers:
 
     def on_full_sync(self, node_id: str) -> None:
         """Record that a replica has to copy the whole dataset, which is too long to wait for."""
+        self._acks.pop(node_id, None)  # Its old link may still be open.
         self._copying[node_id] = None
 
     def acknowledged_offset(self, offset: int) -> int:

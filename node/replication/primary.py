@@ -242,10 +242,9 @@ class PrimarySide:
         if link is None:
             return
         log.info("Connection with replica %s lost.", link.name)
-        if self._replication.hooks.shard and link.node_id:
+        has_reconnected = any(it.node_id == link.node_id and it.client.id > client.id for it in self.links.values())
+        if self._replication.hooks.shard and link.node_id and not has_reconnected:
             self._replication.hooks.shard.on_link_closed(link.node_id)
-            if any(other.node_id == link.node_id for other in self.links.values()):
-                self.request_acks()  # It has reconnected, and would count as late until its next periodic ACK.
         if self.full_sync is not None and link in self.full_sync.links:
             self.full_sync.forget(link)
         self._backlog_needed_at_ms = self._clock.monotonic_ms

@@ -16,7 +16,7 @@ from tests.simulator.nodes.datagrams import drop_kinds
 from tests.simulator.nodes.machine.network import StreamSocket
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.truth import Truth
-from tests.simulator.nodes.world import World
+from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
 
 
@@ -106,6 +106,18 @@ def test_wait_does_not_count_a_replica_that_has_not_loaded_its_snapshot(world: W
         assert connection.call("WAIT", 1, 500) == 1
 
 
+def reconnect_unnoticed(world: World, primary: Node, replica: Node) -> int:
+    """Give a replica a new link, and return the client ID of the old link, which the primary keeps open."""
+    links = primary.data.replication.primary.links
+    [old], count = (link for link in links.values() if link.address[1] == replica.address.port), len(links)
+    for sock in replica.process.descriptors.values():
+        if isinstance(sock, StreamSocket) and sock.peer and sock.peer.address == primary.client_endpoint:
+            sock.release = lambda: None  # Its FIN is lost.
+    replica.call("CLIENT", "KILL", "TYPE", "master")
+    wait_for(world, lambda: sum(link.has_acknowledged for link in links.values()) > count)
+    return old.client.id
+
+
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("topology", ["standalone", "cluster"])
 @simulated(replicas=1)
@@ -113,11 +125,7 @@ def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: W
     primary, replica = world.data_nodes
     with primary.connect() as connection:
         assert connection.pipeline([["SET", "k", "v"], ["WAIT", 1, 0]]) == [b"OK", 1]
-        for sock in replica.process.descriptors.values():
-            if isinstance(sock, StreamSocket) and sock.peer and sock.peer.address == primary.client_endpoint:
-                sock.release = lambda: None  # Its FIN is lost.
-        replica.call("CLIENT", "KILL", "TYPE", "master")
-        wait_for(world, lambda: len(primary.data.replication.primary.links) == 2)
+        reconnect_unnoticed(world, primary, replica)
         assert connection.call("WAIT", 2, 50) == 1
 
 
@@ -125,17 +133,21 @@ def test_wait_counts_a_replica_once_although_its_old_link_is_still_open(world: W
 @simulated(topology="cluster", replicas=2, is_sync=True, persistence="always")
 def test_replica_stays_in_sync_when_its_old_link_ends(world: World) -> None:
     primary, replica, _ = world.data_nodes
-    links = primary.data.replication.primary.links
-    [old] = (link for link in links.values() if link.node_id == replica.core.myself.id)
-    for sock in replica.process.descriptors.values():
-        if isinstance(sock, StreamSocket) and sock.peer and sock.peer.address == primary.client_endpoint:
-            sock.release = lambda: None  # Its FIN is lost.
-    replica.call("CLIENT", "KILL", "TYPE", "master")
-    wait_for(world, lambda: sum(link.has_acknowledged for link in links.values()) == 3)
-    chosen = primary.core.leadership.chosen
-    primary.call("CLIENT", "KILL", "ID", old.client.id)
+    old_id, chosen = reconnect_unnoticed(world, primary, replica), primary.core.leadership.chosen
+    primary.call("CLIENT", "KILL", "ID", old_id)
     world.scheduler.sleep(2)
     assert primary.core.leadership.chosen == chosen
+
+
+@pytest.mark.exhaustive
+@simulated(topology="cluster", replicas=2, is_sync=True, persistence="always")
+def test_replica_rejoins_after_a_full_sync_while_its_old_link_is_open(world: World) -> None:
+    primary, replica, _ = world.data_nodes
+    replica.call("DEBUG", "CHANGE-REPL-ID")
+    reconnect_unnoticed(world, primary, replica)
+    primary.call("SET", "k", "v")
+    world.scheduler.sleep(0.3)
+    assert replica.core.myself.id in primary.core.leadership.chosen.in_sync_ids()
 
 
 @pytest.mark.exhaustive
