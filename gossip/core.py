@@ -121,7 +121,7 @@ class ClusterCore:
             clock, view, outbox, registry, detector, handoff, saved, self._is_standing, restarted=has_restarted
         )
         self.reservation = EpochReservation(rng, clock, view, outbox, handoff, voter)
-        self.config_epoch = ConfigEpoch(replication, view, records, handoff, self.reservation)
+        self.config_epoch = ConfigEpoch(view, records, handoff, self.reservation)
         self.key_migration = KeyMigration(rng, replication, clock, view, outbox, health, handoff, self.config_epoch)
 
         self.acceptor = acceptor = Acceptor(view, outbox, registry, voter)
@@ -352,7 +352,7 @@ class ClusterCore:
         """
         self.advance(now_ms)
         self.copies.announce()
-        if self.config_epoch.is_below_data():
+        if self.copies.has_old_nodes_conf():
             self.outbox.log("warning", _OLD_NODES_CONF)
         if self.myself.is_primary:
             if is_from_journal:

@@ -5,7 +5,7 @@ from math import inf
 
 from ..model.config import ClusterConfig
 from ..model.member import ClusterNode
-from ..model.position import LEADING, LOADING, CopyStatus
+from ..model.position import LOADING, OUTDATED, CopyStatus
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.registry import Registry
@@ -95,11 +95,10 @@ class ConvergenceCheck:
         return node.agreed > self._last_probe_before
 
     def _may_be_outdated(self, node: ClusterNode) -> bool:
-        """Return whether a restarted primary has data from a config epoch that its record lacks, or cannot tell yet."""
+        """Return whether a primary knows that its nodes.conf is outdated, or cannot tell before it has loaded."""
         copy = self._get_own_copy() if node is self._myself else node.copy
-        if copy is None or copy.flags & LEADING or not node.is_primary or self._config.allow_data_loss:
-            return False
-        return bool(copy.flags & LOADING) or copy.position(node.record.shard_id).config_epoch > node.config_epoch
+        is_doubtful = node.is_primary and copy is not None and copy.flags & (LOADING | OUTDATED) != 0
+        return is_doubtful and not self._config.allow_data_loss
 
     def _another_agrees(self) -> bool:
         """Return whether another member agrees, or there is none."""

@@ -33,10 +33,11 @@ LEADING: Final = 16
 DAMAGED: Final = 32
 CANDIDATE: Final = 64
 RECEIVING: Final = 128
+OUTDATED: Final = 256
 """The flags of a `CopyStatus`. The position of a copy that is LOADING, LEADING or RECEIVING may still rise.
 
 A CANDIDATE has an open ballot to replace its primary. A RECEIVING replica has sent PSYNC on a link that is still open.
-See `recovery.rule.Copy` for the others.
+An OUTDATED primary has an old nodes.conf. See `recovery.rule.Copy` for the others.
 """
 FLAG_NAMES: Final = {
     LOADING: "loading",

@@ -1,6 +1,5 @@
 """Change a primary's config epoch, with or without a vote. Collisions are resolved by Redis's rule."""
 
-from ..model.interfaces import LocalReplication
 from ..model.member import ClusterNode
 from ..model.view import ClusterView
 from ..state.records import Records
@@ -12,10 +11,8 @@ class ConfigEpoch:
     """Takes new epochs for this primary."""
 
     def __init__(
-        self, replication: LocalReplication, view: ClusterView, records: Records, handoff: SlotHandoff,
-        reservation: EpochReservation,
-    ) -> None:  # fmt: skip
-        self._replication = replication
+        self, view: ClusterView, records: Records, handoff: SlotHandoff, reservation: EpochReservation
+    ) -> None:
         self._view = view
         self._records = records
         self._handoff = handoff
@@ -29,22 +26,8 @@ class ConfigEpoch:
         """Take a new epoch if one is needed."""
         if self._may_collide and not self._handoff.is_in_progress():
             self._may_collide = self._collides() and not self.renew_epoch()
-        if (self._handoff.blocks_failover() or self._is_claim_forgotten()) and not self._handoff.is_in_progress():
+        if self._handoff.blocks_failover() and not self._handoff.is_in_progress():
             self.renew_epoch()
-
-    def is_below_data(self) -> bool:
-        """Return whether this primary's data has a later config epoch than its record, as with an old nodes.conf."""
-        mine, data = self._myself, self._replication
-        if not mine.is_primary or data.loading():
-            return False
-        return data.position_in(mine.record.shard_id).config_epoch > mine.config_epoch
-
-    def _is_claim_forgotten(self) -> bool:
-        """Return whether no voter can restore the record under which this primary's data was written.
-
-        Without a new epoch, this node would take its nodes.conf for outdated after every restart.
-        """
-        return self.is_below_data() and all(node.agreed or node is self._myself for node in self._view.voters())
 
     def check_epoch_collision(self, node: ClusterNode) -> None:
         """Record whether the new record of `node` collides with this node's config epoch."""

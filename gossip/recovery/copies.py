@@ -18,6 +18,7 @@ from ..model.position import (
     LEADING,
     LOADING,
     NO_DATA,
+    OUTDATED,
     RECEIVING,
     UNHEALTHY,
     CopyStatus,
@@ -77,7 +78,7 @@ class Copies:
         is_partial = data.has_partial_transaction()
         flags = UNHEALTHY if is_partial or data.has_disk_error() else 0
         if self._myself.is_primary:
-            flags |= LEADING if self._may_be_leading() else CAN_LEAD
+            flags |= LEADING if self._may_be_leading() else CAN_LEAD | (OUTDATED if self.has_old_nodes_conf() else 0)
         else:
             flags |= CAN_LEAD if self._may_stand() else 0
             flags |= INTACT if not is_partial and self._is_intact() else 0
@@ -89,6 +90,14 @@ class Copies:
         """Return whether this node's files are corrupt, or are known to lack acknowledged writes."""
         is_rolled_back = self._has_old_volume and self.position() < self._myself.record.final_position
         return is_rolled_back or self._replication.is_damaged()
+
+    def has_old_nodes_conf(self) -> bool:
+        """Return whether this primary's data is from a config epoch that nodes.conf has no trace of.
+
+        That ends when a peer restores the later record, or when this node is confirmed and promises itself a new epoch.
+        """
+        promised = self._registry.promised_epoch(self._myself.record.shard_id)
+        return self._myself.is_primary and self.position().config_epoch > max(self._myself.config_epoch, promised)
 
     def check_final_position(self) -> None:
         """Compare the loaded data with a final position that nodes.conf lacked, as the load would have done."""

@@ -55,9 +55,10 @@ class Registry:
         """The mode that was set before this node met any other, which takes the place of the configured one."""
         if saved is not None and saved.durability is not None:
             self._set_mode(*saved.durability)
-            self.promises = {shard_id: (epoch, 0) for shard_id, epoch in saved.promises.items()}
             for sync_set in saved.sync_sets:
                 self._store(sync_set)
+        if saved is not None:
+            self.promises = {shard_id: (epoch, 0) for shard_id, epoch in saved.promises.items()}
 
     # The mode
 

@@ -282,6 +282,8 @@ def test_majority_suffices_again_after_all_nodes_have_forgotten_an_epoch(world: 
         node.start()
     settle(world)
     world.scheduler.sleep(2)
+    # A higher epoch would take slots from an owner that the old files do not name.
+    assert target.core.myself.config_epoch < target.core.copies.position().config_epoch
     for node in (target, voter):
         node.machine.cut_power()
     target.start()
