@@ -1,6 +1,5 @@
 """The cluster that the command line or the dashboard acts on."""
 
-import signal
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -64,7 +63,7 @@ class Target:
         """
         local = self.require_local()
         if node.process is not None and node.alive:
-            processes.send_signal(node.process, signal.SIGCONT)  # A frozen replica may have the last copy.
+            processes.set_frozen(node.process, frozen=False)  # A frozen replica may have the last copy.
             try:
                 with AdminConnection(Address(local.host, node.port), self.access) as link, suppress(NodeUnreachable):
                     save_keys(read_member(link))

@@ -148,7 +148,7 @@ def _require_keys_kept(
 
     def list_losses(node: LaunchedNode) -> list[Loss]:
         assert node.process is not None
-        processes.send_signal(node.process, signal.SIGCONT)  # A frozen node has to run in order to stop, too.
+        processes.set_frozen(node.process, frozen=False)  # A frozen node has to run in order to stop, too.
         try:
             with AdminConnection(Address(cluster.host, node.port), access) as connection:
                 return [*list_stop_losses(read_member(connection, allow_standalone=True))]
