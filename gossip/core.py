@@ -61,7 +61,7 @@ BATCH_MAX: Final = 64
 """The most datagrams that a driver passes in before it takes their effects, and serves its clients."""
 _OLD_NODES_CONF: Final = (
     "nodes.conf is older than the data. Until another node has corrected it, this node counts toward a majority only "
-    "if all voters agree. If the missing voters are gone for good, set `cluster-allow-data-loss yes` on the others."
+    "if all voters agree. If the missing voters are gone, set `cluster-allow-data-loss yes` on the waiting nodes."
 )
 _PING: Final = int(Kind.PING)
 _PONG: Final = int(Kind.PONG)
