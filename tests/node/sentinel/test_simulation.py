@@ -143,8 +143,8 @@ def test_delayed_manual_failover_does_not_promote_the_replica_of_a_newer_primary
             group.wait_for_event("+failover-end")
             for sentinel in others:
                 sentinel.process.freeze()  # Their hellos would end the attempt.
-            while not (late.monitor.failover.state == "select_slave" and late.monitor.group.replicas[0].is_down):
-                group.sleep(0.1)
+            wait_for(world, lambda: late.monitor.failover.state == "select_slave")
+            wait_for(world, lambda: late.monitor.group.replicas[0].is_down)
         group.sleep(6)
     for sentinel in others:
         sentinel.process.thaw()
