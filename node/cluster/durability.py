@@ -151,8 +151,13 @@ class Durability:
         if is_short and not self._rejects_writes and self.output.committed_offset < self._journal.offset:
             self.discard("too few replicas are in sync")
             self._has_unreplicated_writes |= self.output.committed_changes != self.context.keyspace.dirty
-        self._has_unreplicated_writes &= is_short
+        self._has_unreplicated_writes = self._has_unreplicated_writes and is_short and self._may_have_writes()
         self._set_rejects_writes(rejects_writes=is_short)
+
+    def _may_have_writes(self) -> bool:
+        """Return False for a primary with neither slots nor replicas, such as a node that has just joined."""
+        myself = self._core.myself
+        return myself.owned != 0 or len(self._core.copies.holders(myself)) > 1
 
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes
@@ -199,8 +204,7 @@ class Durability:
         journal.epoch.end(journal.offset)
         # 1. A has a write that too few replicas have. 2. A restarts, or a replica with that write replaces it.
         # 3. The others drop out before they have synced. The write is still in flight, so no client may read it.
-        myself = self._core.myself
-        may_have_writes = myself.owned != 0 or len(self._core.copies.holders(myself)) > 1
+        may_have_writes = self._may_have_writes()
         self.output.committed_changes = -1 if may_have_writes else self.context.keyspace.dirty
         self._has_unreplicated_writes = may_have_writes and self._rejects_writes
         self._append_epoch()

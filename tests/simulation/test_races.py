@@ -230,6 +230,22 @@ def test_unreplicated_write_stays_hidden_after_its_primary_has_restarted_alone(w
     assert primary.call("GET", "b") == b"1"
 
 
+@simulated(topology="cluster", shards=2, is_sync=True, directives={"min-sync-replicas": 1})
+def test_new_node_without_slots_has_no_unreplicated_writes_to_hide(world: World) -> None:
+    """The node takes the cluster's index, which is a change of its data, and has no replica to confirm that."""
+    primary = world.nodes[0]
+    primary.call("FT.CREATE", "documents", "SCHEMA", "title", "TAG")
+    node = world.create_data_node()
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    primary.call("CLUSTER", "MEET", node.address.host, node.address.port)
+    wait_for(world, lambda: node.data.keyspace.dirty and node.core.leadership.can_commit())
+    with world.partition([node]):
+        wait_for(world, lambda: node.core.leadership.halt_reason)
+    wait_for(world, lambda: node.core.leadership.can_commit() and node.core.health.ok)
+    assert node.call("KEYS", "*") == []
+
+
 @simulated(topology="standalone", limits={"replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100})
 def test_full_sync_ends_if_its_replica_leaves_after_the_child(world: World) -> None:
     primary, _ = world.nodes
