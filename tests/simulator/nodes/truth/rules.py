@@ -121,6 +121,9 @@ class Rules:
         """Return whether the writes that a new leader lacks need not be set aside."""
         return False
 
+    def on_psync(self, source: Copy, replica_host: str) -> None:
+        """Record what is true when a replica decides whether to sync. Its snapshot may arrive much later."""
+
     def check_full_sync(self, copy: Copy, before: Candidates, source: Copy) -> None:
         """Check that a replica was allowed to give up what it had before."""
 
@@ -269,6 +272,8 @@ class SentinelRules(Rules):
         """The latest comes first."""
         self._restarts: list[_Restart] = []
         """Those after a crash or with less data, since a primary was last chosen."""
+        self._histories_at_psync: dict[str, list[Version]] = {}
+        """What was acknowledged when each replica, by IP address, last sent PSYNC."""
         world.timeline.watchers[self] = None
 
     def on_change(self, timeline: Timeline) -> None:
@@ -377,6 +382,10 @@ class SentinelRules(Rules):
         """Record that an operator has chosen the data of the restarted primary."""
         self._restarts.clear()
 
+    def on_psync(self, source: Copy, replica_host: str) -> None:
+        before_restarts = (each.acknowledged for each in self._restarts)
+        self._histories_at_psync[replica_host] = [source.shard.history.acknowledged, *before_restarts]
+
     def check_full_sync(self, copy: Copy, before: Candidates, source: Copy) -> None:
         for _ in self._copies:
             if source.data.replication.link:
@@ -388,7 +397,7 @@ class SentinelRules(Rules):
             return
         if source.has_been_replica or self._find_selection(source):
             return  # A Sentinel has chosen it.
-        for history in (copy.shard.history.acknowledged, *(each.acknowledged for each in self._restarts)):
+        for history in self._histories_at_psync[copy.node.address.host]:
             if not copy.may_include(required := _share(before, history)):
                 text = f"{copy} has replaced {required} with {copy.lowest} of {source}, which nobody has chosen"
                 self._world.timeline.fail("lost-write", f'{text}\nThe documentation says: "{KEEPS}"')

@@ -201,7 +201,8 @@ class Truth:
         if call.command.name == "replicaof" and call.has_answer and not call.client.name.startswith(b"sentinel-"):
             self._on_operators_replicaof(copy)
         if call.command.name == "psync":
-            copy.sync_hosts.add(call.client.peer.decode().rpartition(":")[0])
+            copy.sync_hosts.add(host := call.client.peer.decode().rpartition(":")[0])
+            self.rules.on_psync(copy, host)
         self.observe(copy, write)
         if not (copy.is_primary and copy.is_loaded):
             return
