@@ -134,7 +134,9 @@ def add_node(topology: Topology, new_node: AdminConnection, primary: Member | No
     if node.has_catalog:  # It must not get any data while it has its own users.
         wait_for_catalog([new_node], read_status(connections[0]).version)
     if primary is not None:
-        new_node.call("CLUSTER", "REPLICATE", primary.node_id)
+        # The shard may have failed over while the node was joining.
+        view = read_member(new_node).views.get(primary.node_id, primary.myself)
+        new_node.call("CLUSTER", "REPLICATE", view.primary_id or view.node_id)
     was_ready = describe_unready([*topology.members.values()]) is None
 
     def describe_problem(members: list[Member]) -> str | None:

@@ -246,6 +246,19 @@ def test_new_node_without_slots_has_no_unreplicated_writes_to_hide(world: World)
     assert node.call("KEYS", "*") == []
 
 
+@simulated(topology="cluster", shards=2)
+def test_new_replica_follows_a_shard_that_has_failed_over_since_it_was_chosen(world: World) -> None:
+    primary, _, successor, _ = world.nodes
+    node = world.create_data_node()
+    node.start()
+    wait_for(world, lambda: node.is_ready)
+    with read_topology([primary.address], world.access) as topology, node.connect() as connection:
+        successor.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: not primary.core.myself.is_primary)
+        added = add_node(topology, connection, topology.members[primary.core.myself.id])
+    assert added.myself.primary_id == successor.core.myself.id
+
+
 @simulated(topology="standalone", limits={"replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100})
 def test_full_sync_ends_if_its_replica_leaves_after_the_child(world: World) -> None:
     primary, _ = world.nodes
