@@ -84,10 +84,12 @@ def list_departure_losses(
 
 
 def list_stop_losses(node: Member) -> Iterator[Loss]:
-    """Yield a loss if a node would not save its keys when it stops, unless it is a replica with a working link."""
+    """Yield a loss if a node would not save its data when it stops, unless it is a replica with a working link."""
+    counts = {"key": node.key_count, "function": int(node.info.get("number_of_functions", 0))}
+    data = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
     # A primary's replicas do not count. 1. A replica lags, or is stopped too. 2. The primary's last writes are lost.
-    if node.key_count and node.info.get("master_link_status") != "up" and not survives_stop(_read_persistence(node)):
-        problem = f"{node.address} does not save its {counted(node.key_count, 'key')} when it stops"
+    if data and node.info.get("master_link_status") != "up" and not survives_stop(_read_persistence(node)):
+        problem = f"{node.address} does not save its {data} when it stops"
         yield Loss(Risk.DATA, problem, "Run `CONFIG SET shutdown-on-sigterm save` on that node first")
 
 

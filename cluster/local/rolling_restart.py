@@ -27,6 +27,7 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
     cluster.require_directories()
     if stopped := [node.port for node in cluster.nodes if not node.alive]:
         raise OperatorError(f"node {stopped[0]} is not running. Start it before a rolling restart.")
+    cluster.require_login(access)
     cluster.wait_until_ready(access)
     with read_topology(cluster.addresses, access) as topology:
         for primary in (each for each in topology.primaries + topology.witnesses if cluster.find_node(each.node_id)):

@@ -276,6 +276,18 @@ def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tup
         LaunchedCluster.load(cluster.directory).destroy()
 
 
+def test_stopping_a_node_with_unsaved_functions_needs_a_flag(tmp_path: Path) -> None:
+    where = ("--dir", tmp_path / "cluster")
+    succeed("create", "--standalone", "--set", "save=", "--port", 0, *where)
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    try:
+        call(cluster, "FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)")
+        result = run("stop", *where)
+        assert (result.exit_code, "does not save its 1 function when" in result.output) == (1, True)
+    finally:
+        cluster.destroy()
+
+
 def test_node_that_cannot_be_asked_is_stopped_only_with_the_flag(tmp_path: Path) -> None:
     where, wrong_login = ("--dir", tmp_path / "cluster"), ("--password", "wrong")
     succeed("create", "--nodes", 1, "--set", "requirepass=right", "--port", 0, *where)
@@ -285,6 +297,7 @@ def test_node_that_cannot_be_asked_is_stopped_only_with_the_flag(tmp_path: Path)
         for command in ("stop", "restart"):
             result = run(command, *wrong_login, *where)
             assert (result.exit_code, "cannot check" in result.output, cluster.nodes[0].alive) == (1, True, True)
+        assert "timed out" not in run("restart", "--rolling", *wrong_login, *where).output
         succeed("stop", "--allow-data-loss", *wrong_login, *where)
         succeed("start", *where)
         assert "unsaved" in run("call", *where, "GET", "k").output
