@@ -146,8 +146,9 @@ def find_conflict(primary: Lineage, replica: Lineage, *, uptime_s: int, is_stray
     # 1. A restarts empty, while B is down. 2. B returns a week later with a year of history. It must not replace A.
     loaded = max(each.offset for each in since)
     is_worthwhile = primary.offset <= loaded or (primary.offset < claimed and uptime_s < RECENT_S)
-    was_detached = is_related and has_cause(own, Cause.MANUAL)
-    return Conflict.BEHIND if shared >= loaded and is_worthwhile and not was_detached else Conflict.DIVERGED
+    # 1. B replaces A, and restarts without any loss. 2. A returns, and C copies A's tail. 3. C must not replace B.
+    may_be_stray = is_related and (has_cause(own, Cause.MANUAL) or since[0].cause is Cause.FAILOVER)
+    return Conflict.BEHIND if shared >= loaded and is_worthwhile and not may_be_stray else Conflict.DIVERGED
 
 
 def _is_chosen(current: Branch, replica_offset: int) -> bool:

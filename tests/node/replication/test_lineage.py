@@ -33,6 +33,7 @@ HISTORIES = {
     "two failovers from one history": ("a-0-s b-50-f 60", "a-0-s c-40-f 900", None),
     "old file from an abandoned failover": ("a-0-s b-50-f d-90-s 90", "a-0-s c-40-f 60", DIVERGED),
     "old file from a failover that a restart has undone": ("a-0-s b-40-f d-90-s 90", "a-0-s c-40-s 99", DIVERGED),
+    "copy of a replaced primary that has returned": ("a-0-s b-50-f c-50-s 50", "a-0-s d-60-s 90", DIVERGED),
     "keys of unknown origin": ("b-1-s c-0-s 0", "a-0-s 50", DIVERGED),
     "replaced primary": ("a-0-s c-50-s 50", "a-0-s b-40-f 45", DIVERGED),
     "detached replica": ("a-0-s c-50-s 60", "a-0-s b-50-m 900", DIVERGED),
