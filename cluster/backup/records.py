@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import compress, groupby, repeat
 from operator import itemgetter
 from typing import IO, NamedTuple
@@ -17,10 +18,10 @@ from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 from pyredis_cluster.node.storage.keyspace import metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot, slot_flags
 from pyredis_cluster.node.storage.types.base import Commands
-from pyredis_cluster.node.storage.types.rewrite import rewrite_key
+from pyredis_cluster.node.storage.types.rewrite import COMMAND_MAX_BYTES, rewrite_key
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
-from ..admin.values import format_of, prepare_decoding, to_payload
+from ..admin.values import AnyValue, format_of, prepare_decoding, to_payload
 from ..errors import OperatorError
 
 DATABASES_MAX = 16_384
@@ -77,23 +78,40 @@ class KeyGroup(NamedTuple):
         """Return one entry for each value format."""
         return {bytes if type(entry[2]) is bytes else format_of(entry[2]): entry for entry in self.entries}
 
-    def to_commands(self, *, in_batches: bool = True) -> Commands:
-        """Yield the commands that write these keys. They replace existing keys, unless this is a later part."""
-        if in_batches and self.is_first and self.is_last:
-            return (args for args, _ in encode_batches(self.entries, self._rewrite))
-        return (args for entry in self.entries for args in self._rewrite(entry))
+    def to_commands(self, *, in_batches: bool = True, replace: bool = True) -> Commands:
+        """Yield the commands that write these keys. A later part adds to its key.
 
-    def _rewrite(self, entry: Entry) -> Commands:
-        _, key, value, expiry_ms = entry
-        is_too_large = isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
+        Args:
+            replace: If false, a command whose key exists fails with BUSYKEY or replies with nil. The keys of
+                `list_split_keys` are an exception, so the caller has to check those first.
+        """
+        rewrite = partial(self._rewrite, replace=replace)
+        if in_batches and self.is_first and self.is_last:
+            return (args for args, _ in encode_batches(self.entries, rewrite, replace=replace))
+        return (args for entry in self.entries for args in rewrite(entry))
+
+    def list_split_keys(self) -> list[bytes]:
+        """Return the keys that begin in this group, and take several commands."""
+        return [key for _, key, value, _ in self.entries if self._is_split(value)] if self.is_first else []
+
+    def _is_split(self, value: AnyValue) -> bool:
         if isinstance(value, bytes):
-            yield from rewrite_key(key, value, expiry_ms)
-        elif self.is_first and self.is_last and not is_too_large:
-            yield [b"RESTORE", key, b"%d" % (expiry_ms or 0), to_payload(value), b"ABSTTL", b"REPLACE"]
-        else:
-            if self.is_first:
+            return len(value) > COMMAND_MAX_BYTES
+        is_too_large = isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
+        return is_too_large or not (self.is_first and self.is_last)
+
+    def _rewrite(self, entry: Entry, *, replace: bool) -> Commands:
+        _, key, value, expiry_ms = entry
+        if self._is_split(value):
+            if self.is_first and replace:
                 yield [b"UNLINK", key]
             yield from map(unwrap_optional, rewrite_key(key, value, expiry_ms if self.is_last else None))
+        elif isinstance(value, bytes):
+            [command] = rewrite_key(key, value, expiry_ms)
+            yield command if replace else [*command, b"NX"]
+        else:
+            command = [b"RESTORE", key, b"%d" % (expiry_ms or 0), to_payload(value), b"ABSTTL"]
+            yield [*command, b"REPLACE"] if replace else command
 
 
 @dataclass(frozen=True, slots=True)

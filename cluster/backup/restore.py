@@ -167,8 +167,8 @@ def load_snapshots(
     Raises:
         OperatorError: Before any write, if a file is invalid, the target has keys or another version of a library and
             `replace` is false, linked keys would be in different slots, or a primary rejects a database or value format
-            or lacks the memory. Later, if a node fails, runs out of memory or evicts keys, or a replica does not
-            confirm the keys. The keys written until then stay.
+            or lacks the memory. Later, if a node fails, runs out of memory or evicts keys, a replica does not confirm
+            the keys, or a key has appeared and `replace` is false. The keys written until then stay.
         LossRefused: Before any write, if keys could be evicted, or overwritten with those of another cluster. Also if
             `settings`, which the caller applies, would lose something.
     """
@@ -189,7 +189,7 @@ def load_snapshots(
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings += _restore_metadata(snapshots, layout.shards[0], replace=replace)
         _restore_libraries(libraries, layout)
-        in_parallel(lambda snapshot: _write(snapshot, layout, on_progress), snapshots)
+        in_parallel(lambda snapshot: _write(snapshot, layout, on_progress, replace=replace), snapshots)
     if Risk.EVICTION not in allowed:
         require_no_evictions(layout.primaries)
     return warnings + [
@@ -406,8 +406,9 @@ def try_restore(connection: AdminConnection, layout: Layout, database: int, key:
 class _Writer:
     """Sends keys to one primary, which stores them while the caller prepares the next ones."""
 
-    def __init__(self, primary: Member, connection: AdminConnection) -> None:
+    def __init__(self, primary: Member, connection: AdminConnection, *, replace: bool) -> None:
         self._connection = connection
+        self._replace = replace
         self._selected = 0
         self._unanswered: list[list[bytes]] = []
         if "keyspace_listeners" in primary.info:  # The snapshot has their effects already.
@@ -417,27 +418,40 @@ class _Writer:
             connection.pipeline([batch_command(b"")], CALL_TIMEOUT_MS)[0], ResponseError
         )
 
-    def call(self, *args: str | bytes | int) -> None:
+    def call(self, *args: str | bytes | int) -> object:
         self.wait()
-        self._connection.call(*args)
+        return self._connection.call(*args)
 
     def send(self, group: KeyGroup) -> None:
         if group.database != self._selected:
             # Not pipelined: if SELECT failed, the commands after it would run in the previous database.
             self.call("SELECT", group.database)
             self._selected = group.database
-        commands = group.to_commands(in_batches=self._takes_batches)
+        if not self._replace and any(self.call("EXISTS", key) for key in group.list_split_keys()):
+            raise self._describe_existing_key()
+        commands = group.to_commands(in_batches=self._takes_batches, replace=self._replace)
         while pipeline := [*itertools.islice(commands, PIPELINE_COMMANDS_MAX)]:
             self.wait()
             self._connection.begin(pipeline)
             self._unanswered = pipeline
 
     def wait(self) -> None:
-        """Wait for the outstanding replies, and raise NodeRefused if one is an error."""
+        """Wait for the outstanding replies, and raise OperatorError if a command has failed."""
         commands, self._unanswered = self._unanswered, []
         for command, reply in zip(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
+            if (reply is None and command[0] == b"SET") or (
+                isinstance(reply, ResponseError) and reply.code == "BUSYKEY"
+            ):
+                raise self._describe_existing_key()
             if isinstance(reply, ResponseError):
                 raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
+
+    def _describe_existing_key(self) -> OperatorError:
+        return OperatorError(
+            f"a key to be loaded has appeared on {self._connection.address}: a client is writing, or two files have "
+            "that key. The key was kept, and only some keys have been loaded. "
+            "Stop the clients, and use --replace to overwrite existing keys."
+        )
 
     def wait_for_replicas(self, count: int) -> None:
         """Raise OperatorError unless `count` replicas confirm the keys, as they cannot if the primary is cut off."""
@@ -448,10 +462,10 @@ class _Writer:
             )
 
 
-def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback) -> None:
+def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback, *, replace: bool) -> None:
     with ExitStack() as stack:
         connections = layout.open_connections(stack)
-        writers = {primary.node_id: _Writer(primary, connections[primary.node_id]) for primary in layout.primaries}
+        writers = {each.node_id: _Writer(each, connections[each.node_id], replace=replace) for each in layout.primaries}
         for chunk in snapshot.read():
             for group in chunk.groups:
                 for owner, share in group.split(layout.owners, layout.unsharded).items():

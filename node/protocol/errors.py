@@ -117,6 +117,7 @@ SLOT_UNRELEASED = RedirectError("Hash slot not served", "CLUSTERDOWN")
 """This node has claimed the slot, but its previous owner has not released it. During a pause, writes block instead."""
 
 READONLY = CommandError("You can't write against a read only replica.", "READONLY")
+BUSY_KEY = CommandError("Target key name already exists.", "BUSYKEY")
 OOM = CommandError("command not allowed when used memory > 'maxmemory'.", "OOM")
 
 

@@ -12,7 +12,7 @@ from ...execution.dispatch.partial_writes import journal_keys
 from ...persistence.rdb.batch import decode_batch
 from ...persistence.rdb.load import load_entries
 from ...persistence.rdb.reader import Entry
-from ...protocol.errors import CommandError
+from ...protocol.errors import BUSY_KEY, CommandError, SyntaxError_
 from ...protocol.reply import OK
 from ...server.data_node import DataNode
 from ...storage.codecs.errors import RdbFormatError
@@ -28,7 +28,7 @@ NOT_SERVED: Final = CommandError("The batch has a key in a slot that is migratin
 
 @node_command(
     RESTORE_BATCH,
-    arity=3,
+    arity=-3,
     flags="write denyoom admin noscript no_multi",
     categories="dangerous",
     since="9.0.0",
@@ -36,20 +36,25 @@ NOT_SERVED: Final = CommandError("The batch has a key in a slot that is migratin
     event="restore",
 )
 def restore_batch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER RESTOREBATCH batch -> OK
+    """CLUSTER RESTOREBATCH batch [NX] -> OK
 
     An internal command for moving data in bulk. It stores the keys of a short RDB file as RESTORE with REPLACE would.
-    They may be in different slots. If the batch or one of its keys is rejected, nothing is stored.
+    They may be in different slots. With NX, a key that exists is rejected. If the batch or one of its keys is
+    rejected, nothing is stored.
     Complexity: O(N) where N is the size of the batch
     """
     require_cluster(server)
-    database = client.db
+    database, options = client.db, [arg.lower() for arg in args[3:]]
+    if options not in ([], [b"nx"]):
+        raise SyntaxError_
     try:
         by_key = decode_batch(args[2], database.index, client.config)
     except RdbFormatError as error:
         raise CommandError(f"The batch is corrupt: {error.reason}") from None
     _require_permission(client, by_key)
     _require_slots(server, client, by_key)
+    if options and any(database.lookup_write(key) is not None for key in by_key):
+        raise BUSY_KEY
     entries = [*by_key.values()]
     if client.db.keyspace.expiry_policy is ExpiryPolicy.DELETE:
         now_ms = client.clock.unix_ms

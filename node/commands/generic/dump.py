@@ -8,7 +8,7 @@ from ...execution.memory.eviction import Eviction
 from ...host.logging import VERBOSE
 from ...protocol.arguments.numbers import INT64_MAX, parse_integer
 from ...protocol.arguments.options import Options, flag, option
-from ...protocol.errors import CommandError
+from ...protocol.errors import BUSY_KEY, CommandError
 from ...protocol.reply import OK, bulk
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.codecs.rdb import ENCODING_NAMES
@@ -84,7 +84,7 @@ def _restore(eviction: Eviction, client: Client, args: list[bytes]) -> bytes:
     name = args[1]
     options = _RestoreOptions.parse(args, 4)
     if database.lookup_write(name) is not None and not options.replace:  # The lookup deletes an expired key.
-        raise CommandError("Target key name already exists.", "BUSYKEY")
+        raise BUSY_KEY
     ttl_ms = parse_integer(args[2])
     if ttl_ms < 0:
         raise CommandError("Invalid TTL value, must be >= 0")

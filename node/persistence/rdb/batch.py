@@ -31,8 +31,11 @@ Step = tuple[list[bytes], int]
 """A command, and the number of keys that it creates."""
 
 
-def encode_batches(entries: Iterable[Entry], rewrite: Callable[[Entry], Commands]) -> Iterator[Step]:
+def encode_batches(
+    entries: Iterable[Entry], rewrite: Callable[[Entry], Commands], *, replace: bool = True
+) -> Iterator[Step]:
     """Yield commands that create the keys in the selected database, using `rewrite` for those that no batch takes."""
+    options = [] if replace else [b"NX"]
     body, keys = bytearray(), 0
     for entry in entries:
         _, key, value, expiry_ms = entry
@@ -46,10 +49,10 @@ def encode_batches(entries: Iterable[Entry], rewrite: Callable[[Entry], Commands
         body += encode_entry(key, value, expiry_ms)
         keys += 1
         if len(body) >= FULL_BYTES:
-            yield batch_command(body), keys
+            yield batch_command(body) + options, keys
             body, keys = bytearray(), 0
     if keys:
-        yield batch_command(body), keys
+        yield batch_command(body) + options, keys
 
 
 def batch_command(body: bytes | bytearray) -> list[bytes]:

@@ -13,6 +13,7 @@ from pyredis_cluster.admin.losses import Risk
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
+from pyredis_cluster.backup import restore as restoring
 from pyredis_cluster.backup.create import Manifest, take_backup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.backup.retention import delete_old
@@ -192,6 +193,38 @@ def test_restore_writes_nothing_if_the_target_rejects_part_of_the_backup(
     assert redis.call("GET", "key") == b"untouched"
     assert redis.call("DBSIZE") == 1
     assert redis.call("FUNCTION", "LIST") == []
+
+
+VALUES = {
+    "string": ("SET", "key", "old"),
+    "large string": ("SET", "key", b"x" * (2 << 20)),
+    "list": ("RPUSH", "key", "old"),
+    "large list": ("RPUSH", "key", *(b"%d" % (number * 2654435761) for number in range(50_000))),
+    "stream": ("XADD", "key", "1-1", "field", "old"),
+}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("is_cluster", [True, False])
+def test_restore_keeps_a_key_that_a_client_writes_meanwhile(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_cluster: bool
+) -> None:
+    with testing.LocalCluster(shards=1, replicas=0) if is_cluster else testing.LocalNode() as started:
+        node = started.nodes[0] if is_cluster else started
+        seeds = [Address("127.0.0.1", node.port)]
+        for name, write in VALUES.items():
+            node.call(*write)
+            saved = node.call("DEBUG", "DIGEST")
+            take_backup(seeds, ACCESS, tmp_path / name, on_progress)
+            node.call("FLUSHALL")
+            with monkeypatch.context() as patch, pytest.raises(OperatorError, match="a client is writing"):
+                patch.setattr(restoring, "_restore_libraries", lambda *_: node.call("RPUSH", "key", "new"))
+                restore(seeds, ACCESS, tmp_path / name, replace=False, on_progress=on_progress)
+            assert node.call("LRANGE", "key", 0, -1) == [b"new"], name
+            node.call("FLUSHALL")
+            restore(seeds, ACCESS, tmp_path / name, replace=False, on_progress=on_progress)
+            assert node.call("DEBUG", "DIGEST") == saved, name
+            node.call("FLUSHALL")
 
 
 @pytest.mark.system

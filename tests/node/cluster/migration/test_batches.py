@@ -31,6 +31,16 @@ def test_batch_replaces_keys_and_deletes_those_that_have_expired(node: Node) -> 
     assert_replica_follows(node, replica)
 
 
+def test_batch_with_nx_stores_nothing_if_a_key_exists(node: Node) -> None:
+    command = batch_of((b"a", b"1", None), (b"b", b"1", None))
+    node.ask("SET", "b", "kept")
+    assert node.error(*command, "nx").startswith("BUSYKEY")
+    assert node.error(*command, "XX") == "ERR syntax error"
+    assert [node.ask("GET", key) for key in "ab"] == [None, b"kept"]
+    node.ask("DEL", "b")
+    assert node.ask(*command, "NX") == b"OK"
+
+
 def test_any_damaged_or_missing_byte_is_detected(node: Node) -> None:
     *command, batch = batch_of((b"a", b"1", None), (b"b", b"value", START_MS + 1))
     for at in range(len(batch)):
