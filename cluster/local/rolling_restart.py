@@ -2,10 +2,11 @@
 
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 
 from ..admin.connections import Access
+from ..admin.losses import Risk
 from ..admin.membership import fail_over
 from ..admin.settings import read_settings
 from ..admin.topology import Member, Topology, read_topology
@@ -16,7 +17,9 @@ from .launcher import LaunchedCluster, LaunchedNode
 TRIAL_TIMEOUT_S = 120.0
 
 
-def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[str], None]) -> None:
+def rolling_restart(
+    cluster: LaunchedCluster, access: Access, report: Callable[[str], None], allowed: Collection[Risk] = ()
+) -> None:
     """Restart replicas, then primaries after a failover. Wait for the cluster to be ready before and after each.
 
     Raises:
@@ -45,7 +48,7 @@ def rolling_restart(cluster: LaunchedCluster, access: Access, report: Callable[[
         for node_id, node in nodes.items():
             with read_topology(cluster.addresses, access) as topology:
                 _require_able_to_start(cluster, node, topology.find(node_id))
-                _hand_over(topology, topology.find(node_id), report)
+                _hand_over(topology, topology.find(node_id), report, allowed)
             cluster.wait_until_ready(access)  # Other voters may have failed during the trial or the handover.
             cluster.stop([node])
             cluster.start([node], access)
@@ -88,6 +91,7 @@ def _rank(member: Member) -> bool:
     return member.is_primary
 
 
-def _hand_over(topology: Topology, node: Member, report: Callable[[str], None]) -> None:
+def _hand_over(topology: Topology, node: Member, report: Callable[[str], None], allowed: Collection[Risk]) -> None:
     if node.is_primary and (node.myself.slot_count or topology.replicas_of(node.node_id)):
-        report(f"{fail_over(topology, node.node_id, None).address.port} takes over from {node.address.port}")
+        successor = fail_over(topology, node.node_id, None, allowed=allowed)
+        report(f"{successor.address.port} takes over from {node.address.port}")

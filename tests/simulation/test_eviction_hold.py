@@ -142,6 +142,20 @@ def test_hold_outlasts_a_restart_until_the_loss_is_accepted(world: World) -> Non
         assert count_keys(node) == keys
 
 
+@in_cache(shards=3, persistence="always")
+def test_node_that_starts_with_a_wrong_limit_keeps_its_keys(world: World) -> None:
+    node = world.nodes[0]
+    node.call("SET", "b", 1)
+    node.machine.cut_power()
+    node.arguments += ["--maxmemory", "2048"]
+    node.start()
+    settle(world)
+    world.scheduler.sleep(1)
+    assert count_keys(node) == 1
+    node.call("CONFIG", "SET", "maxmemory", 2047)
+    wait_for(world, lambda: not count_keys(node))
+
+
 @pytest.mark.parametrize("allowed", [(), (1,), (2,)])
 @in_cache(shards=3, persistence="always")
 def test_node_that_was_down_evicts_only_if_the_last_change_allows_it(world: World, allowed: tuple[int]) -> None:

@@ -168,7 +168,7 @@ def _stop(operator: Operator, cluster: LaunchedCluster, nodes: Sequence[Launched
 @click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...")
 @click.option("--rolling", is_flag=True, help="Restart one node at a time, without downtime.")
-@allow_options(Risk.DATA)
+@allow_options(Risk.DATA, Risk.EVICTION)
 @with_local_login
 def restart(
     operator: Operator,
@@ -181,9 +181,11 @@ def restart(
     """Restart nodes of a local cluster."""
     if rolling and nodes:
         raise click.UsageError("--rolling restarts all nodes and takes no NODE arguments")
+    if Risk.EVICTION in allowed and not rolling:
+        raise click.UsageError("--allow-eviction needs --rolling. To let nodes shrink, use `config set maxmemory`.")
     with cluster.lock():
         if rolling:
-            rolling_restart(cluster, access, operator.console.print)
+            rolling_restart(cluster, access, operator.console.print, allowed)
             return
         cluster.require_directories()
         selected = _select(cluster, nodes)

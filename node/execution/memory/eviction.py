@@ -173,8 +173,11 @@ class Eviction:
         if self._over_bytes > 0 and self._policy.evicts:
             self.hold.save()
 
-    def on_role_change(self) -> None:
-        """Keep a promoted replica from shrinking if it is far over the limit, as after a step that it has missed."""
+    def hold_if_overfull(self) -> None:
+        """Keep a node that has just started or been promoted from shrinking, if it is far over the limit.
+
+        It may have missed a step, or have a wrong limit in its config file.
+        """
         if self._config.maxmemory and self._policy.evicts and not self._state.is_replica:
             self._measure()
             if self._over_bytes > max(self._config.maxmemory // OVERRUN_SHARE, FULL_MIN_BYTES):
