@@ -276,7 +276,7 @@ def test_stopping_the_last_unsaved_copy_needs_a_flag(tmp_path: Path, layout: tup
         LaunchedCluster.load(cluster.directory).destroy()
 
 
-def test_stopping_a_node_with_unsaved_functions_needs_a_flag(tmp_path: Path) -> None:
+def test_stopping_a_node_with_unsaved_changes_but_no_keys_needs_a_flag(tmp_path: Path) -> None:
     where = ("--dir", tmp_path / "cluster")
     succeed("create", "--standalone", "--set", "save=", "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
@@ -284,6 +284,9 @@ def test_stopping_a_node_with_unsaved_functions_needs_a_flag(tmp_path: Path) -> 
         call(cluster, "FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)")
         result = run("stop", *where)
         assert (result.exit_code, "does not save its 1 function when" in result.output) == (1, True)
+        call(cluster, "SAVE")
+        call(cluster, "FUNCTION", "FLUSH")
+        assert "does not save its deletions" in run("stop", *where).output
     finally:
         cluster.destroy()
 
