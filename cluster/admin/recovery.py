@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from pyredis_cluster.gossip.recovery.rule import choose
 
+from .._util.terminal import counted
 from ..errors import ClusterUnready, OperatorError
 from .durability import unsafe_in_sync_mode
 from .evictions import list_promotion_losses
@@ -57,6 +58,18 @@ def _list_forced_losses(topology: Topology, replica: Member, mode: str) -> Itera
             yield Loss(Risk.DATA, f"a node that is still loading may have later data than {replica.address}")
     elif best.copy.position != replica.copy.position and not _catches_up(replica, best):
         yield Loss(Risk.DATA, f"{best.address} has later data than {replica.address}")
+    elif _may_lack_more_than_tail(topology, replica):
+        primary = topology.name_of(replica.myself.primary_id or "")
+        keys = counted(replica.key_count, "key")
+        problem = f"{replica.address} has {keys}, and was not in sync when {primary} became unreachable"
+        yield Loss(Risk.DATA, problem, f"Start {primary}, which may have much later data")
+
+
+def _may_lack_more_than_tail(topology: Topology, replica: Member) -> bool:
+    """Return whether a replica cannot tell what it has missed, and its primary cannot be asked."""
+    primary_id = replica.myself.primary_id
+    is_primary_absent = primary_id in topology.key_holders and primary_id not in topology.members
+    return is_primary_absent and replica.is_pyredis and not replica.copy.is_intact
 
 
 def _catches_up(replica: Member, best: Member) -> bool:
@@ -114,7 +127,6 @@ def describe_outages(topology: Topology) -> Iterator[str]:
 
 def _find_remedy(topology: Topology, primary_id: str) -> str:
     primary, shard = topology.members.get(primary_id), topology.shard_of(primary_id)
-    override = " --allow-data-loss" * topology.is_sync
     if not shard:
         return (
             "Start its nodes, the replicas first. If they are gone for good, give up their keys with "
@@ -125,7 +137,8 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
         return "Wait until its nodes have loaded their data."
     voters = [each for each in topology.members.values() if primary_id in each.views]
     has_majority = 2 * len(voters) > len(topology.members) + len(topology.unreachable)
-    options = ("--force" if has_majority else "--takeover") + override
+    needs_flag = topology.is_sync or _may_lack_more_than_tail(topology, best)
+    options = ("--force" if has_majority else "--takeover") + " --allow-data-loss" * needs_flag
     promotion = f"run `failover {options} {best.address}`"
     if primary is None:
         absent = [each for each, node in topology.unreachable.items() if primary_id in (each, node.view.primary_id)]

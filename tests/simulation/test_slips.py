@@ -1,7 +1,7 @@
 """One slip by an operator costs no cluster. tests/cluster/apply has the slips with `apply`."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 
 import pytest
@@ -9,7 +9,7 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.evictions import list_setting_losses
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
-from pyredis_cluster.admin.recovery import choose_successor
+from pyredis_cluster.admin.recovery import choose_successor, describe_outages
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.diagnostics.check import plan_repairs
 from pyredis_cluster.errors import NodeRefused, OperatorError
@@ -312,6 +312,26 @@ def test_forced_failover_notices_a_link_that_is_cut_silently(world: World, mode:
             choose_successor(topology, connected.core.myself.id, mode)
             with pytest.raises(LossRefused, match="has later data"):
                 choose_successor(topology, cut_off.core.myself.id, mode)
+
+
+@pytest.mark.parametrize("has_restarted", [False, True])
+@simulated(topology="cluster", shards=1, replicas=1)
+def test_forcing_a_replica_that_has_not_followed_its_primary_to_the_end_is_a_loss(
+    world: World, has_restarted: bool
+) -> None:
+    primary, replica = world.nodes
+    primary.call("SET", "k", "v")
+    settle(world)
+    primary.machine.cut_power()
+    if has_restarted:
+        replica.machine.cut_power()
+        replica.start()
+        wait_for(world, lambda: replica.is_ready)
+    with read_topology([replica.address], world.access) as topology:
+        [remedy] = describe_outages(topology)
+        assert ("--allow-data-loss" in remedy) is has_restarted
+        with pytest.raises(LossRefused, match="has 0 keys") if has_restarted else nullcontext():
+            choose_successor(topology, replica.core.myself.id, "TAKEOVER")
 
 
 @pytest.mark.parametrize(
