@@ -15,10 +15,10 @@ def list_libraries(connection: AdminConnection) -> dict[bytes, bytes]:
     return {fields[b"library_name"]: fields[b"library_code"] for fields in listed}
 
 
-def load_libraries(connection: AdminConnection, codes: Iterable[bytes]) -> None:
-    """Load libraries, and replace those of the same names. Raise NodeRefused if the node rejects one."""
+def load_libraries(connection: AdminConnection, codes: Iterable[bytes], *, replace: bool = True) -> None:
+    """Load libraries. Raise NodeRefused if the node rejects one, or has one of that name and `replace` is false."""
     # Unlike FUNCTION LOAD, this keeps a library that fails. All go together, in case their functions' names collide.
-    connection.call("FUNCTION", "RESTORE", encode_dump(codes), "REPLACE")
+    connection.call("FUNCTION", "RESTORE", encode_dump(codes), "REPLACE" if replace else "APPEND")
 
 
 def copy_functions(source: AdminConnection, new_node: AdminConnection) -> None:

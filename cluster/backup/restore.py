@@ -188,7 +188,7 @@ def load_snapshots(
             require_allowed(list_revocation_losses(layout.primaries, settings), allowed)
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings += _restore_metadata(snapshots, layout.shards[0], replace=replace)
-        _restore_libraries(libraries, layout)
+        _restore_libraries(libraries, layout, replace=replace)
         in_parallel(lambda snapshot: _write(snapshot, layout, on_progress, replace=replace), snapshots)
     if Risk.EVICTION not in allowed:
         require_no_evictions(layout.primaries)
@@ -218,10 +218,12 @@ def _check_libraries(
             yield f"The shards had different versions of {label}. Left out: the version in {', '.join(others)}."
 
 
-def _restore_libraries(libraries: Mapping[bytes, bytes], layout: Layout) -> None:
+def _restore_libraries(libraries: Mapping[bytes, bytes], layout: Layout, *, replace: bool) -> None:
     for primary in layout.primaries if libraries else ():
+        present = list_libraries(primary.connection)
         try:
-            load_libraries(primary.connection, libraries.values())
+            codes = [code for name, code in libraries.items() if present.get(name) != code]
+            load_libraries(primary.connection, codes, replace=replace)
         except NodeRefused as error:
             raise OperatorError(
                 f"{primary.address} rejects the function libraries: {error.message}. No key was written, but indexes "
@@ -418,17 +420,15 @@ class _Writer:
             connection.pipeline([batch_command(b"")], CALL_TIMEOUT_MS)[0], ResponseError
         )
 
-    def call(self, *args: str | bytes | int) -> object:
+    def call(self, *args: str | bytes | int) -> None:
         self.wait()
-        return self._connection.call(*args)
+        self._connection.call(*args)
 
     def send(self, group: KeyGroup) -> None:
         if group.database != self._selected:
             # Not pipelined: if SELECT failed, the commands after it would run in the previous database.
             self.call("SELECT", group.database)
             self._selected = group.database
-        if not self._replace and any(self.call("EXISTS", key) for key in group.list_split_keys()):
-            raise self._describe_existing_key()
         commands = group.to_commands(in_batches=self._takes_batches, replace=self._replace)
         while pipeline := [*itertools.islice(commands, PIPELINE_COMMANDS_MAX)]:
             self.wait()
@@ -439,19 +439,15 @@ class _Writer:
         """Wait for the outstanding replies, and raise OperatorError if a command has failed."""
         commands, self._unanswered = self._unanswered, []
         for command, reply in zip(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
-            if (reply is None and command[0] == b"SET") or (
-                isinstance(reply, ResponseError) and reply.code == "BUSYKEY"
-            ):
-                raise self._describe_existing_key()
-            if isinstance(reply, ResponseError):
-                raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
-
-    def _describe_existing_key(self) -> OperatorError:
-        return OperatorError(
-            f"a key to be loaded has appeared on {self._connection.address}: a client is writing, or two files have "
-            "that key. The key was kept, and only some keys have been loaded. "
-            "Stop the clients, and use --replace to overwrite existing keys."
-        )
+            error = reply if isinstance(reply, ResponseError) else None
+            if (command[0], reply) in ((b"SET", None), (b"RENAMENX", 0)) or (error and error.code == "BUSYKEY"):
+                raise OperatorError(
+                    f"a key to be loaded has appeared on {self._connection.address}: a client is writing, or two files "
+                    "have that key. The key was kept, and only some keys have been loaded. "
+                    "Stop the clients, and use --replace to overwrite existing keys."
+                )
+            if error and (command[0], error.message) != (b"RENAMENX", "ERR no such key"):
+                raise NodeRefused(self._connection.address, command_text(command[:2]), error.message)
 
     def wait_for_replicas(self, count: int) -> None:
         """Raise OperatorError unless `count` replicas confirm the keys, as they cannot if the primary is cut off."""

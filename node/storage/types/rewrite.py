@@ -32,13 +32,23 @@ def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
     if type(value) is bytes and len(value) <= COMMAND_MAX_BYTES:
         ttl = [] if expiry_ms is None else [b"PXAT", b"%d" % max(1, expiry_ms)]  # SET rejects a time before 1970.
         yield [b"SET", key, value, *ttl]
-        return
-    if is_long_name(key):
+    elif is_long_name(key):
         yield restore_command(key, value)
-    elif type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
+        yield from _rewrite_expiry(key, expiry_ms)
+    else:
+        yield from rewrite_elements(key, value, expiry_ms)
+
+
+def rewrite_elements(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
+    """Yield the commands that add a collection's elements to a key, which may have other elements already."""
+    if type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
         yield [b"HSET", key, *strings_of(value, 0, count)]  # The commonest collection, without unpacking it.
     else:
         yield from type_of(value).rewrite(key, unpacked(value))
+    yield from _rewrite_expiry(key, expiry_ms)
+
+
+def _rewrite_expiry(key: bytes, expiry_ms: int | None) -> Commands:
     if expiry_ms is not None:
         yield [b"PEXPIREAT", key, b"%d" % expiry_ms]
 

@@ -218,13 +218,67 @@ def test_restore_keeps_a_key_that_a_client_writes_meanwhile(
             take_backup(seeds, ACCESS, tmp_path / name, on_progress)
             node.call("FLUSHALL")
             with monkeypatch.context() as patch, pytest.raises(OperatorError, match="a client is writing"):
-                patch.setattr(restoring, "_restore_libraries", lambda *_: node.call("RPUSH", "key", "new"))
+                patch.setattr(restoring, "_restore_libraries", lambda *_, replace: node.call("RPUSH", "key", "new"))
                 restore(seeds, ACCESS, tmp_path / name, replace=False, on_progress=on_progress)
             assert node.call("LRANGE", "key", 0, -1) == [b"new"], name
+            assert node.call("DBSIZE") == 1, name
             node.call("FLUSHALL")
             restore(seeds, ACCESS, tmp_path / name, replace=False, on_progress=on_progress)
             assert node.call("DEBUG", "DIGEST") == saved, name
             node.call("FLUSHALL")
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("key", ["key", "{tag}key", "{}key", "k{ey", "k" * 1020, "k" * 2000], ids=lambda key: key[:8])
+def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: str) -> None:
+    with testing.LocalCluster(shards=1, replicas=0) as cluster:
+        (node,) = cluster.nodes
+        seeds, seen = [Address("127.0.0.1", node.port)], set()
+        node.call("HSET", key, *(b"%d" % (number * 2654435761) for number in range(60_000)))
+        node.call("EXPIRE", key, 10_000)
+        saved = node.call("DEBUG", "DIGEST")
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        node.call("FLUSHALL")
+
+        def interrupt(*_: int) -> None:
+            if node.call("DBSIZE"):
+                raise OperatorError("interrupted")
+
+        with pytest.raises(OperatorError, match="interrupted"):
+            restore(seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=interrupt)
+        restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
+        assert node.call("DEBUG", "DIGEST") == saved
+        node.call("FLUSHALL")
+        restore(
+            seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=lambda *_: seen.add(node.call("HLEN", key))
+        )
+        assert seen <= {0, 30_000}
+        assert node.call("DEBUG", "DIGEST") == saved
+
+
+@pytest.mark.system
+def test_restore_skips_an_expired_collection_and_keeps_a_new_library(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    library = "#!lua name=lib\nredis.register_function('f', function() return %d end)"
+    with testing.LocalNode() as node:
+        seeds = [Address("127.0.0.1", node.port)]
+        node.call("FUNCTION", "LOAD", library % 1)
+        node.call(*VALUES["large list"])
+        node.call("EXPIRE", "key", 10_000)
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        node.elapse(20_000)
+        node.call("FLUSHALL")
+        restore(seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=on_progress)
+        assert node.call("DBSIZE") == 0
+
+        def replace_library(*_: object, **__: object) -> None:
+            node.call("FUNCTION", "LOAD", "REPLACE", library % 2)
+
+        monkeypatch.setattr(restoring, "hold_eviction", replace_library)
+        with pytest.raises(OperatorError, match="already exists"):
+            restore(seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=on_progress)
+        assert node.call("FCALL", "f", 0) == 2
 
 
 @pytest.mark.system
@@ -237,6 +291,6 @@ def test_restore_fails_if_the_keys_reach_no_replica(tmp_path: Path, monkeypatch:
         primary.call("SET", "key", "saved")
         take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
         # The restore reads the topology first, and then finds the replica's link stalled.
-        monkeypatch.setattr("pyredis_cluster.backup.restore._restore_libraries", lambda *_: replica.freeze())
+        monkeypatch.setattr("pyredis_cluster.backup.restore._restore_libraries", lambda *_, replace: replica.freeze())
         with pytest.raises(OperatorError, match="has not confirmed the keys"):
             restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
