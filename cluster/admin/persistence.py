@@ -85,21 +85,13 @@ def list_departure_losses(
 
 def list_stop_losses(node: Member) -> Iterator[Loss]:
     """Yield a loss if a node would not save its data when it stops, unless it is a replica with a working link."""
-    data = _describe_data(node)
+    # A node without keys can lose functions, indexes, or the deletion of keys that its old files still have.
+    has_data = node.key_count or int(node.info["rdb_changes_since_last_save"])
     # A primary's replicas do not count. 1. A replica lags, or is stopped too. 2. The primary's last writes are lost.
-    if data and node.info.get("master_link_status") != "up" and not survives_stop(_read_persistence(node)):
+    if has_data and node.info.get("master_link_status") != "up" and not survives_stop(_read_persistence(node)):
+        data = counted(node.key_count, "key") if node.key_count else "latest changes"
         problem = f"{node.address} does not save its {data} when it stops"
         yield Loss(Risk.DATA, problem, "Run `CONFIG SET shutdown-on-sigterm save` on that node first")
-
-
-def _describe_data(node: Member) -> str:
-    """Describe what a node would lose if it restarted without saving, or return "" if there is nothing."""
-    counts = {"key": node.key_count, "function": int(node.info.get("number_of_functions", 0))}
-    if content := " and ".join(counted(count, noun) for noun, count in counts.items() if count):
-        return content
-    # 1. `backup` leaves a snapshot. 2. A client deletes all keys. 3. The node restarts, and loads them again.
-    has_snapshot = any(int(node.info.get(name, 0)) for name in ("rdb_saves", "rdb_last_load_keys_loaded"))
-    return "deletions" if has_snapshot and int(node.info["rdb_changes_since_last_save"]) else ""
 
 
 def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:

@@ -283,10 +283,10 @@ def test_stopping_a_node_with_unsaved_changes_but_no_keys_needs_a_flag(tmp_path:
     try:
         call(cluster, "FUNCTION", "LOAD", "#!lua name=library\nredis.register_function('f', function() end)")
         result = run("stop", *where)
-        assert (result.exit_code, "does not save its 1 function when" in result.output) == (1, True)
+        assert (result.exit_code, "does not save its latest changes when" in result.output) == (1, True)
         call(cluster, "SAVE")
         call(cluster, "FUNCTION", "FLUSH")
-        assert "does not save its deletions" in run("stop", *where).output
+        assert "does not save its latest changes" in run("stop", *where).output
     finally:
         cluster.destroy()
 
