@@ -445,7 +445,7 @@ class DataNode(Server):
         return self.modules.find_unusable()
 
     def on_role_change(self) -> None:
-        self.eviction.hold_if_overfull()
+        self.eviction.on_role_change()
         log_format.set_role(log_format.REPLICA if self.state.is_replica else log_format.PRIMARY)
         self.oom_score.set_role(oom_score.REPLICA if self.state.is_replica else oom_score.PRIMARY)
 
@@ -550,8 +550,7 @@ class DataNode(Server):
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()
-        self.eviction.hold_if_overfull()
-        self.eviction.check_limit()
+        self.eviction.on_data_loaded()
         if self._cluster is not None:
             self._data_effects.on_data_loaded()
 

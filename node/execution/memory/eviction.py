@@ -58,6 +58,10 @@ SLACK_SHARE = 2048
 OVERRUN_SHARE = 20
 """Background work may exceed the limit by 1/20, so that a full node or its replica can rebuild the indexes it had."""
 
+RELOAD_SHARE = 4
+"""A node that has loaded up to 1/4 more than its limit is merely full. The same keys can take 6% more after a reload,
+and a cache that kept that size would grow with each restart."""
+
 GROWTH_PER_INPUT_BYTE = 8
 """An upper bound of the memory that small values take per byte of input."""
 
@@ -173,14 +177,19 @@ class Eviction:
         if self._over_bytes > 0 and self._policy.evicts:
             self.hold.save()
 
-    def hold_if_overfull(self) -> None:
-        """Keep a node that has just started or been promoted from shrinking, if it is far over the limit.
+    def on_role_change(self) -> None:
+        """Keep a promoted replica from shrinking if it is far over the limit, as after a step that it has missed."""
+        self._hold_if_over_by(OVERRUN_SHARE)
 
-        It may have missed a step, or have a wrong limit in its config file.
-        """
+    def on_data_loaded(self) -> None:
+        """Keep a restarted node from shrinking if it is far over the limit, as with a wrong unit in its config file."""
+        self._hold_if_over_by(RELOAD_SHARE)
+        self.check_limit()
+
+    def _hold_if_over_by(self, share: int) -> None:
         if self._config.maxmemory and self._policy.evicts and not self._state.is_replica:
             self._measure()
-            if self._over_bytes > max(self._config.maxmemory // OVERRUN_SHARE, FULL_MIN_BYTES):
+            if self._over_bytes > max(self._config.maxmemory // share, FULL_MIN_BYTES):
                 self.hold.begin()
 
     def _review_hold(self, *, is_for_write: bool = False) -> None:
