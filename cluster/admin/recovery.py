@@ -58,18 +58,10 @@ def _list_forced_losses(topology: Topology, replica: Member, mode: str) -> Itera
             yield Loss(Risk.DATA, f"a node that is still loading may have later data than {replica.address}")
     elif best.copy.position != replica.copy.position and not _catches_up(replica, best):
         yield Loss(Risk.DATA, f"{best.address} has later data than {replica.address}")
-    elif _may_lack_more_than_tail(topology, replica):
-        primary = topology.name_of(replica.myself.primary_id or "")
-        keys = counted(replica.key_count, "key")
-        problem = f"{replica.address} has {keys}, and was not in sync when {primary} became unreachable"
-        yield Loss(Risk.DATA, problem, f"Start {primary}, which may have much later data")
-
-
-def _may_lack_more_than_tail(topology: Topology, replica: Member) -> bool:
-    """Return whether a replica cannot tell what it has missed, and its primary cannot be asked."""
-    primary_id = replica.myself.primary_id
-    is_primary_absent = primary_id in topology.key_holders and primary_id not in topology.members
-    return is_primary_absent and replica.is_pyredis and not replica.copy.is_intact
+    elif (primary_id := replica.myself.primary_id) in topology.key_holders and primary_id not in topology.members:
+        primary, keys = topology.name_of(primary_id), counted(replica.key_count, "key")
+        problem = f"{primary} is unreachable, and may have later data than {replica.address}, which has {keys}"
+        yield Loss(Risk.DATA, problem, f"Start {primary}")
 
 
 def _catches_up(replica: Member, best: Member) -> bool:
@@ -137,7 +129,7 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
         return "Wait until its nodes have loaded their data."
     voters = [each for each in topology.members.values() if primary_id in each.views]
     has_majority = 2 * len(voters) > len(topology.members) + len(topology.unreachable)
-    needs_flag = topology.is_sync or _may_lack_more_than_tail(topology, best)
+    needs_flag = topology.is_sync or primary is None
     options = ("--force" if has_majority else "--takeover") + " --allow-data-loss" * needs_flag
     promotion = f"run `failover {options} {best.address}`"
     if primary is None:

@@ -280,7 +280,6 @@ class Member:
         return Copy(
             self.node_id,
             None if "loading" in flags or (not text and self.info.get("loading") == "1") else position,
-            is_intact="intact" in flags,
             is_expected=True,
             is_healthy="unhealthy" not in flags,
             is_primary=self.is_primary,

@@ -91,8 +91,6 @@ def plan_job(
     match action:
         case "failover":
             words = ["failover", _find(topology, node).node_id]
-        case "force-failover":
-            words = ["failover", "--force", _find(topology, node).node_id]
         case "reshard":
             origin = "all" if source == "all" else _find(topology, source).node_id
             words = ["reshard", "--from", origin, "--to", _find(topology, node).node_id, "--slots", str(slots), "--yes"]

@@ -1,7 +1,7 @@
 """One slip by an operator costs no cluster. tests/cluster/apply has the slips with `apply`."""
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 
 import pytest
@@ -314,24 +314,18 @@ def test_forced_failover_notices_a_link_that_is_cut_silently(world: World, mode:
                 choose_successor(topology, cut_off.core.myself.id, mode)
 
 
-@pytest.mark.parametrize("has_restarted", [False, True])
+@pytest.mark.parametrize("mode", ["FORCE", "TAKEOVER"])
 @simulated(topology="cluster", shards=1, replicas=1)
-def test_forcing_a_replica_that_has_not_followed_its_primary_to_the_end_is_a_loss(
-    world: World, has_restarted: bool
-) -> None:
+def test_forcing_the_replica_of_an_unreachable_primary_is_a_loss(world: World, mode: str) -> None:
     primary, replica = world.nodes
-    primary.call("SET", "k", "v")
-    settle(world)
-    primary.machine.cut_power()
-    if has_restarted:
-        replica.machine.cut_power()
-        replica.start()
-        wait_for(world, lambda: replica.is_ready)
+    with world.partition([replica]):
+        primary.call("SET", "k", "v")
+        primary.machine.cut_power()
     with read_topology([replica.address], world.access) as topology:
         [remedy] = describe_outages(topology)
-        assert ("--allow-data-loss" in remedy) is has_restarted
-        with pytest.raises(LossRefused, match="has 0 keys") if has_restarted else nullcontext():
-            choose_successor(topology, replica.core.myself.id, "TAKEOVER")
+        assert "--allow-data-loss" in remedy
+        with pytest.raises(LossRefused, match="has 0 keys"):
+            choose_successor(topology, replica.core.myself.id, mode)
 
 
 @pytest.mark.parametrize(

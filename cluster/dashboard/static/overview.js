@@ -140,9 +140,9 @@ function nodeActions(cluster, shard, node) {
     const title = `${label} ${node.address}`;
     return button(label, () => propose(title, { action: name, node: node.node_id }), { "aria-label": title });
   };
-  const canPromote = node.role === "replica" && node !== shard.primary && !isDown(node);
+  const canPromote = node.role === "replica" && node !== shard.primary && !isDown(node) && !isDown(shard.primary);
   return [
-    canPromote && (isDown(shard.primary) ? action("Force promote", "force-failover") : action("Promote", "failover")),
+    canPromote && action("Promote", "failover"),
     cluster.is_local && [action("Restart", "restart"), action("Kill", "kill")],
   ];
 }

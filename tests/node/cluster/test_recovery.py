@@ -137,7 +137,7 @@ def test_tools_prefer_a_later_epoch_to_a_higher_offset(processes: SimulatedProce
     old.start()
     assert "best reachable copy" in run_tool(voter, "del-node", str(old.port))
     assert f"{old.port} has later data" in run_tool(voter, "failover", "--force", str(stale.port))
-    assert "was not in sync" in run_tool(voter, "failover", "--force", str(new.port))
+    assert "may have later data" in run_tool(voter, "failover", "--force", str(new.port))
     assert "is now the primary" in run_tool(voter, "failover", "--force", "--allow-data-loss", str(new.port))
     assert old.call("GET", KEY) == b"101"
 
