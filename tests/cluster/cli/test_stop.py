@@ -300,7 +300,8 @@ def test_node_that_cannot_be_asked_is_stopped_only_with_the_flag(tmp_path: Path)
         for command in ("stop", "restart"):
             result = run(command, *wrong_login, *where)
             assert (result.exit_code, "cannot check" in result.output, cluster.nodes[0].alive) == (1, True, True)
-        assert "timed out" not in run("restart", "--rolling", *wrong_login, *where).output
+        result = run("restart", "--rolling", *wrong_login, *where)
+        assert (result.exit_code, "WRONGPASS" in result.output, "timed out" in result.output) == (1, True, False)
         succeed("stop", "--allow-data-loss", *wrong_login, *where)
         succeed("start", *where)
         assert "unsaved" in run("call", *where, "GET", "k").output
