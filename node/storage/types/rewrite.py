@@ -40,7 +40,7 @@ def rewrite_key(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
 
 
 def rewrite_elements(key: bytes, value: Any, expiry_ms: int | None) -> Commands:
-    """Yield the commands that add a collection's elements to a key, which may have other elements already."""
+    """Yield the commands that build a value piece by piece. A collection's key may have other elements already."""
     if type(value) is Packed and ord(value[0]) == PACKED_HASH and (count := 2 * length_of(value)) <= ELEMENTS_MAX:
         yield [b"HSET", key, *strings_of(value, 0, count)]  # The commonest collection, without unpacking it.
     else:
