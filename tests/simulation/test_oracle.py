@@ -46,6 +46,23 @@ def test_forced_failover_may_take_longer_on_slow_machines(world: World) -> None:
     stage.finish()
 
 
+@simulated(topology="sentinel", replicas=1, persistence="rdb")
+def test_primary_that_expires_keys_as_it_starts_has_only_the_version_of_its_file(world: World) -> None:
+    """An expiry counts as a write, so a replica's file with one of these expiries would be the later one."""
+    truth, (primary, replica) = Truth(world), world.data_nodes
+    for key, ttl_ms in ("first", 500), ("second", 1500):
+        primary.call("SET", key, 1, "PX", ttl_ms)
+    primary.call("SAVE")
+    saved = truth._latest[primary].settle()
+    kill(replica)
+    wait_for(world, lambda: not primary.call("DBSIZE"))
+    kill(primary)
+    primary.start()
+    wait_for(world, lambda: primary.is_ready)
+    assert not primary.call("DBSIZE")
+    assert truth._latest[primary].settle().parent is saved
+
+
 @simulated(topology="sentinel", replicas=2)
 def test_operator_chooses_a_lagging_copy_for_one_sync(world: World) -> None:
     truth, (primary, lagging, replica) = Truth(world), world.data_nodes

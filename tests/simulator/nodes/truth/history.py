@@ -13,7 +13,7 @@ class Version:
 
     Attributes:
         depth: Its distance from the root, which is empty.
-        offset: Its writer's replication offset just after it, if it is a client's write. Otherwise its parent's.
+        offset: Its writer's replication offset just after it.
         is_write: Whether a client's write has made the change, unlike expiry or a read that caches its result.
         is_move: Whether a migration has made the change, so that the keys are older than the version.
         is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.

@@ -143,7 +143,9 @@ class Truth:
             found: Candidates = [ROOT]  # It has loaded nothing, although a later version may have no keys either.
         elif copy.is_primary and not copy.data.config.cluster_enabled:  # It can expire and evict keys as it starts.
             found = self._versions.find_before_expiry(copy.content, or_eviction=copy.has_lacked_memory)
-            if self._world.sentinels and (offset := copy.data.journal.offset):  # A content can recur after the file.
+            loaded = None if copy.has_been_replica else copy.data.replication._origin
+            offset = (loaded or copy.data.journal).offset  # The journal goes on to delete the keys that have expired.
+            if self._world.sentinels and offset:  # A content can recur after the file.
                 # But a promoted replica counts as having the last version of its content, and may have saved that.
                 saved = copy.promise.after_crash
                 found = [it for it in found if it.offset <= offset or it is saved] or found
@@ -182,7 +184,7 @@ class Truth:
         shard, parent = copy.shard, copy.settle()
         version = self._versions.add(parent, copy.content, time_s=self._scheduler.now_s, writer=copy.node.name)
         copy.candidates, version.is_write = [version], command is not None and command.is_write
-        version.offset = copy.data.journal.offset if version.is_write else parent.offset
+        version.offset = copy.data.journal.offset
         if shard.leader is copy and shard.history.head is parent:
             shard.history.move_to(version)
         self._keys.on_version(copy, version, command)
