@@ -13,10 +13,11 @@ from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.simulator.nodes.datagrams import drop_kinds
+from tests.simulator.nodes.faults.state_files import put_file
 from tests.simulator.nodes.machine.network import StreamSocket
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.truth import Truth
-from tests.simulator.nodes.world import Node, World
+from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
 
 
@@ -257,6 +258,37 @@ def test_new_replica_follows_a_shard_that_has_failed_over_since_it_was_chosen(wo
         wait_for(world, lambda: not primary.core.myself.is_primary)
         added = add_node(topology, connection, topology.members[primary.core.myself.id])
     assert added.myself.primary_id == successor.core.myself.id
+
+
+@pytest.mark.parametrize("is_on_at_start", [False, True])
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_synced_size_of_a_deleted_aof_file_does_not_return(world: World, is_on_at_start: bool) -> None:
+    (node,), record = world.nodes, f"{DATA_DIRECTORY}/appendonlydir/appendonly.aof.synced"
+
+    def rewrite(*command: str) -> None:
+        node.call(*command)
+        wait_for(world, lambda: not (node.process.children or node.data.append_only.rewriting.active))
+
+    def restart(*arguments: str) -> None:
+        synced = node.machine.disk.read_synced(record)
+        node.machine.cut_power()
+        put_file(node.machine.disk, record, synced)
+        node.arguments += arguments
+        node.start()
+        settle(world)
+
+    rewrite("BGREWRITEAOF")
+    node.call("SET", "k", "x" * 1000)
+    node.call("CONFIG", "SET", "appendonly", "no")
+    rewrite("BGREWRITEAOF")
+    rewrite("BGREWRITEAOF")
+    node.machine.disk.sync_all()
+    restart("--appendonly", "yes" if is_on_at_start else "no")
+    rewrite("CONFIG", "SET", "appendonly", "yes")
+    rewrite("BGREWRITEAOF")
+    assert [each.number for each in node.data.append_only.files.manifest.increments] == [2]
+    restart("--appendonly", "yes")
+    assert node.call("STRLEN", "k") == 1000
 
 
 @simulated(topology="standalone", limits={"replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100})

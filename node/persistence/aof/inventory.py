@@ -19,6 +19,7 @@ from ...storage.codecs.errors import DamageError
 from .manifest import BASE, FileEntry, Manifest
 
 SUFFIXES = _INVENTORY, _SYNCED = ".inventory", ".synced"
+_SYNCED_FORMAT = b"%020d %020d\n"
 
 
 class Inventory(NamedTuple):
@@ -67,18 +68,24 @@ def check(manifest_path: PurePath, manifest: Manifest) -> Inventory:
     return record
 
 
-def save_synced_size(manifest_path: PurePath, number: int, size: int, *, durable: bool = False) -> None:
-    """Record a finished fsync. Unless that is `durable`, a power cut may leave an earlier record, which proves less."""
-    path, record = manifest_path.with_suffix(_SYNCED), _add_checksum(b"%020d %020d\n" % (number, size))
+def save_synced_size(manifest_path: PurePath, number: int, size: int) -> None:
+    """Record a finished fsync. A power cut may leave an earlier record, which proves less."""
     with suppress(OSError):
-        if durable:
-            write_atomically(path, [record])
-            return
-        fd = HOST.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        fd = HOST.open(manifest_path.with_suffix(_SYNCED), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
         try:
-            HOST.pwrite(fd, record, 0)
+            HOST.pwrite(fd, _add_checksum(_SYNCED_FORMAT % (number, size)), 0)
         finally:
             HOST.close(fd)
+
+
+def reset_synced_size(manifest_path: PurePath, number: int, size: int) -> None:
+    """Replace any other record durably, before the AOF is turned on. Raises OSError if the record cannot be read."""
+    # 1. File 2 is synced. 2. The AOF is turned off, rewritten, and turned on, so numbers start again. 3. A new file 2
+    # is created. 4. A power cut brings the old record back, which would make the new file seem shortened.
+    path, record = manifest_path.with_suffix(_SYNCED), _SYNCED_FORMAT % (number, size)
+    if (old := _read_checked(path)) != record and (old or size):
+        with suppress(OSError):
+            write_atomically(path, [_add_checksum(record)])
 
 
 def read_synced_size(manifest_path: PurePath, entry: FileEntry) -> int | None:

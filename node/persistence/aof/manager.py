@@ -153,8 +153,7 @@ class AppendOnlyFile:
                 sync_path(files.path(entry))
             last = manifest.increments[-1]
             self._write_to(files.path(last), last.number)
-            if (inventory.read_synced_size(files.manifest_path, last) or 0) != self.size:  # It may have been shortened.
-                inventory.save_synced_size(files.manifest_path, last.number, self.size, durable=True)
+            inventory.reset_synced_size(files.manifest_path, last.number, self.size)  # It may have been shortened.
             if manifest != files.manifest:
                 files.put(manifest)
             else:

@@ -219,9 +219,7 @@ class AofRewriter:
         log.info("Successfully renamed the temporary AOF base file %s into %s", temp_path, manifest.base.name)
         if is_first:
             manifest = manifest.with_increment(files.name)
-            # Numbers start again after an AOF without increments, so the record may be that of a deleted file.
-            if inventory.read_synced_size(files.manifest_path, manifest.increments[-1]):
-                inventory.save_synced_size(files.manifest_path, manifest.increment_number, 0, durable=True)
+            inventory.reset_synced_size(files.manifest_path, manifest.increment_number, 0)
             temporary, name = files.temporary_increment, manifest.increments[-1].name
             HOST.rename(temporary, files.path(manifest.increments[-1]))
             log.info("Successfully renamed the temporary AOF incr file %s into %s", temporary.name, name)
