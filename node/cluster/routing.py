@@ -168,7 +168,7 @@ class ClusterRouter:
             # A script without declared keys may use any key, and all of them are in the pinned slot.
             keys, moves_keys = [b""], True
         located = [(client.db, key) for key in keys]
-        error = self._route(client, located, command.is_write, command.may_write, asking, moves_keys=moves_keys)
+        error = self._route(client, located, command.is_write, asking, moves_keys=moves_keys)
         return error or self._check_implicit_keys(client.db, command, args)
 
     def _redirect_transaction(self, client: Client, transaction: Transaction, asking: bool) -> RedirectError | None:
@@ -193,9 +193,8 @@ class ClusterRouter:
                 channel_slots.update(map(key_slot, names))
         if channel_slots and len(channel_slots | _slots_of(keys)) > 1:
             return CROSSSLOT
-        queued = [command for command, _ in client.queued_commands()]
-        has_write, may_write = any(each.is_write for each in queued), any(each.may_write for each in queued)
-        return self._route(client, keys, has_write, may_write, asking) or implicit_keys_error
+        has_write = any(command.is_write for command, _ in client.queued_commands())
+        return self._route(client, keys, has_write, asking) or implicit_keys_error
 
     def _check_implicit_keys(self, database: Database, command: Command, args: list[bytes]) -> RedirectError | None:
         """Reject a command in a half-migrated slot if it uses keys besides its arguments, which may have moved.
@@ -226,14 +225,7 @@ class ClusterRouter:
         return TRYAGAIN if has_implicit_keys or self.keyspace_listeners.may_react_to(command, keys) else None
 
     def _route(
-        self,
-        client: Client,
-        keys: list[DatabaseKey],
-        is_write: bool,
-        may_write: bool,
-        asking: bool,
-        *,
-        moves_keys: bool = False,
+        self, client: Client, keys: list[DatabaseKey], is_write: bool, asking: bool, *, moves_keys: bool = False
     ) -> RedirectError | None:
         """Route the keys of a command or a transaction."""
         if not keys:
@@ -246,9 +238,9 @@ class ClusterRouter:
             return None
         if self.keyspace_listeners.is_running and self._exclusive >> slot & 1:
             return None  # Keys expire even while the cluster is down, and a listener cannot retry.
-        # A script in a slot that its previous owner has not released is rejected before it starts, because a client
-        # cannot retry one that has failed halfway.
-        is_unreleased = may_write and slot_map.unreleased >> slot & 1
+        # 1. B claims a slot, and is cut off. 2. A takes the slot back, and acknowledges a write. 3. B must not answer
+        # a read with the keys that it has imported.
+        is_unreleased = slot_map.unreleased >> slot & 1
         error = self._route_slot(client, slot, keys, is_write, asking, moves_keys=moves_keys)
         return error or (SLOT_UNRELEASED if is_unreleased else None)
 

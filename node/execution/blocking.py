@@ -387,11 +387,12 @@ class Blocking:
             return pauses.active
         return pauses.active and (not pauses.writes_only or self._may_write(client, command))
 
-    def postpone(self, client: Client, command: Command, args: list[bytes]) -> bool:
+    def postpone(self, client: Client, command: Command, args: list[bytes], *, even_if_read: bool = False) -> bool:
         """Block the client if a pause applies to the command. Return whether it was blocked."""
         if client.flags & (CLIENT_TRUSTED | CLIENT_REPLICA):
             return False
-        if not self.is_paused(client, command.with_effective_flags(client, args)) or command.name in _NEVER_PAUSED:
+        is_paused = even_if_read or self.is_paused(client, command.with_effective_flags(client, args))
+        if not is_paused or command.name in _NEVER_PAUSED:
             return False
         self._enter(client, BlockedState("pause", command, args, client.db, [], None, lambda _: NO_REPLY))
         self._postponed[client] = None

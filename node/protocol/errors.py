@@ -114,7 +114,7 @@ class RedirectError(CommandError):
 DOWN = RedirectError("The cluster is down", "CLUSTERDOWN")
 DOWN_READS_ONLY = RedirectError("The cluster is down and only accepts read commands", "CLUSTERDOWN")
 SLOT_UNRELEASED = RedirectError("Hash slot not served", "CLUSTERDOWN")
-"""This node has claimed the slot, but its previous owner has not released it. During a pause, writes block instead."""
+"""This node has claimed the slot, but its previous owner has not released it. During a pause, commands wait instead."""
 
 READONLY = CommandError("You can't write against a read only replica.", "READONLY")
 BUSY_KEY = CommandError("Target key name already exists.", "BUSYKEY")

@@ -1,6 +1,7 @@
 """Orders of events that random seeds have found. A seed changes its meaning with the code, so each is a script."""
 
 import signal
+from contextlib import ExitStack
 from random import Random
 
 import pytest
@@ -289,6 +290,30 @@ def test_synced_size_of_a_deleted_aof_file_does_not_return(world: World, is_on_a
     assert [each.number for each in node.data.append_only.files.manifest.increments] == [2]
     restart("--appendonly", "yes")
     assert node.call("STRLEN", "k") == 1000
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_target_answers_no_read_before_the_source_has_released_the_slot(world: World, is_released: bool) -> None:
+    source, target, other = world.nodes
+    slot = key_slot(b"b")
+    source.call("SET", "b", "old")
+    with ExitStack() as faults, target.connect() as reader:
+        target.interrupt_when(
+            lambda: target.core.slot_map.unreleased,
+            lambda: faults.enter_context(world.partition([target], [source, other])),
+        )
+        source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
+        wait_for(world, lambda: target.core.slot_map.unreleased)
+        reader.begin([("GET", "b")])
+        world.scheduler.sleep(0.01)
+        assert target.data.blocking.clients
+        if is_released:
+            faults.close()
+            assert reader.finish() == [b"old"]
+        else:
+            [reply] = reader.finish()
+            assert reply.code == "CLUSTERDOWN"
 
 
 @simulated(topology="standalone", limits={"replication.replica_link.SNAPSHOT_OUTPUT_HIGH_BYTES": 100})

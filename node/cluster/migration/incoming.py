@@ -48,7 +48,7 @@ CONTROL_COMMANDS = frozenset({"cluster|syncslots", "cluster|restorebatch", "func
 """The commands that the source may send besides writes to keys. CLUSTER RESTOREBATCH checks its own slots."""
 
 RELEASE_WAIT_MS = 500
-"""How long writes wait for the source to release the slots. After that, writes to those slots are rejected."""
+"""How long commands wait for the source to release the slots. After that, those for these slots are rejected."""
 FSYNCS_PER_RELEASE = 8
 """Before the release arrives, both sides save nodes.conf up to twice."""
 

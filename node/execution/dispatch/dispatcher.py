@@ -230,7 +230,11 @@ class Dispatcher:
             return self.reject_unknown(client, args, unknown)
         rejection = self.check_admission(client, command, args) if command.takes(len(args)) else command.arity_error()
         blocking = self.blocking
-        if blocking.pauses.active and rejection in (None, SLOT_UNRELEASED) and blocking.postpone(client, command, args):
+        if (
+            blocking.pauses.active
+            and rejection in (None, SLOT_UNRELEASED)
+            and blocking.postpone(client, command, args, even_if_read=rejection is not None)
+        ):
             return NO_REPLY
         if rejection is not None:
             return self.reject(client, command, rejection)
