@@ -327,13 +327,13 @@ def test_an_unassigned_slot_is_down(node: ClusterNode) -> None:
     assert node.error("GET", HERE) == "CLUSTERDOWN Hash slot not served"
 
 
-def test_unreleased_slot_allows_reads_but_not_writes(node: ClusterNode) -> None:
+def test_unreleased_slot_allows_neither_reads_nor_writes(node: ClusterNode) -> None:
     slot = key_slot(THERE.encode())
     admin.claim_slots(node.core, 1 << slot, 9, node.cluster.driver.now_ms())
     node.cluster.driver.apply_effects()
-    assert node.ask("GET", THERE) is None
-    assert node.error("SET", THERE, "x") == "CLUSTERDOWN Hash slot not served"
+    assert node.error("GET", THERE) == node.error("SET", THERE, "x") == "CLUSTERDOWN Hash slot not served"
     node.ask("CLIENT", "PAUSE", 1000, "WRITE")
+    assert node.ask("GET", HERE) is None
     waiting = node.server.create_client()
     node.server.dispatcher.run(waiting, [[b"SET", THERE.encode(), b"x"]])
     assert (waiting.out, waiting.blocked is not None) == (b"", True)
