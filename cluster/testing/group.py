@@ -216,15 +216,18 @@ class NodeGroup:
         """Start the gateway process unless it is running, and return its port."""
         with self.lock:
             if self._gateway is None:
-                directives = [("gateway-nodes", " ".join(map(str, self.local.addresses)))]
-                if self.local.password is not None:
-                    directives.append(("masterauth", quote_argument(self.local.password)))
-                if self._certificates is not None:
-                    directives += tls_directives(self._certificates)
-                    directives += [each for each in self._settings if each[0].startswith("tls-auth-clients")]
                 (port,) = self._claims.choose(1)
-                self._gateway = Gateway(Address(HOST, port), self.access, directives)
+                self._gateway = self._start_gateway(port)
             return self._gateway.address.port
+
+    def _start_gateway(self, port: int) -> Gateway:
+        directives = [("gateway-nodes", " ".join(map(str, self.local.addresses)))]
+        if self.local.password is not None:
+            directives.append(("masterauth", quote_argument(self.local.password)))
+        if self._certificates is not None:
+            directives += tls_directives(self._certificates)
+            directives += [each for each in self._settings if each[0].startswith("tls-auth-clients")]
+        return Gateway(Address(HOST, port), self.access, directives)
 
     def disconnect(self, index: int) -> None:
         """Close our and the gateway's connections to a node that has exited, and forget its injected failures."""
@@ -324,8 +327,10 @@ class NodeGroup:
             except BaseException:
                 self._discard()  # the next `reset` tries again
                 raise
-            if self._gateway is not None:
-                self._gateway.catch_up()
+            if (old := self._gateway) is not None:  # It keeps to the cluster that has just been replaced.
+                self._gateway = None
+                old.stop()
+                self._gateway = self._start_gateway(old.address.port)
 
     def connection(self, index: int) -> AdminConnection:
         """Return the connection to a node. Sentinel disconnects the clients of each server that it reconfigures."""

@@ -300,7 +300,9 @@ class Coordinator(Context):
             )
         if shards is not None and slots != local and (by_owner := shards.split(slots & ~local)):
             head = [b"CLUSTER", b"FANOUT", self._encode_request(function.name, argument)]
-            pending = [shards.send(node, [*head, slot_set.encode(each)]) for node, each in by_owner.items()]
+            pending = [
+                shards.send(node, [*head, slot_set.encode(each), node.encode()]) for node, each in by_owner.items()
+            ]
             answers += map(_decode_answer, await _Wait(pending))
         if _LOST not in answers and all(answer.outcome not in (Outcome.DONE, Outcome.FAILED) for answer in answers):
             self._has_effects, self._may_restart = before

@@ -9,6 +9,7 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.evictions import list_setting_losses
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
+from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.admin.recovery import choose_successor, describe_outages
 from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.diagnostics.check import plan_repairs
@@ -16,7 +17,7 @@ from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.resharding.fix import fix_slots
 
 from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.world import Node, World
+from tests.simulator.nodes.world import GATEWAY_PORT, Node, World
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.exhaustive
@@ -326,6 +327,38 @@ def test_forcing_the_replica_of_an_unreachable_primary_is_a_loss(world: World, m
         assert "--allow-data-loss" in remedy
         with pytest.raises(LossRefused, match="has 0 keys"):
             choose_successor(topology, replica.core.myself.id, mode)
+
+
+@pytest.mark.parametrize("path", ["gateway", "relay", "fan-out"])
+@simulated(topology="cluster", shards=2, replicas=0, seed=5, directives={"cluster-node-timeout": 5000})
+def test_no_request_reaches_another_cluster_at_a_members_address(world: World, path: str) -> None:
+    (away, member), (relay,), stranger = world.nodes[:2], world.relays, world.create_data_node()
+    through = {
+        "gateway": Address(member.address.host, GATEWAY_PORT),
+        "relay": Address(relay.address.host, GATEWAY_PORT),
+    }
+
+    def call(*command: object) -> object:
+        with AdminConnection(through.get(path, member.address), world.access) as connection:
+            return connection.call(*command)
+
+    stranger.start()
+    wait_for(world, lambda: stranger.is_ready)
+    stranger.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+    wait_for(world, lambda: stranger.core.health.ok)
+    for node in stranger, away:
+        node.call("CATALOG", "SET", "slowlog-max-len", 10)  # That gives each cluster an ID.
+    settle(world)
+    call("PING")
+    stranger.call("TS.CREATE", "b", "LABELS", "owner", "stranger")
+    stranger.call("SAVE")
+    for node in away, stranger:
+        node.machine.cut_power()
+    stranger.move_to(away.address)
+    stranger.start()
+    wait_for(world, lambda: stranger.is_ready and stranger.core.health.ok)
+    with pytest.raises(OperatorError):
+        call(*("TS.QUERYINDEX", "owner=stranger") if path == "fan-out" else ("EXISTS", "b"))
 
 
 @pytest.mark.parametrize(

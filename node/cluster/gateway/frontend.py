@@ -182,7 +182,8 @@ class Frontend:
         node_user = self._gateway.users.get(name)
         # An outdated masterauth would count as password guessing.
         node_login = (name, password) if password and node_user is not None and node_user.accepts(password) else None
-        command = [self._gateway.routes.name("cluster"), b"GATEWAY", b"UPSTREAM", client.peer, *self._credentials()]
+        arguments = [client.peer, *self._credentials(), node.encode()]
+        command = [self._gateway.routes.name("cluster"), b"GATEWAY", b"UPSTREAM", *arguments]
         upstream = Upstream(
             self._gateway.connector, self, node, self._topology.address(node), Handshake(node_login, command)
         )

@@ -6,6 +6,7 @@ of client IDs. When that node fails they are disconnected, and new connections g
 
 import contextlib
 import logging
+import re
 from math import inf
 from typing import Final
 
@@ -34,6 +35,9 @@ WARNING_INTERVAL_MS: Final = 300_000
 PROBE_TIMEOUT_SECONDS: Final = 6.0
 """Longer than the default `busy-reply-threshold`, for which a script keeps a healthy node silent."""
 
+_ACCEPTED: Final = re.compile(rb"\+OK ([0-9a-f]{16})")
+"""The reply to CLUSTER GATEWAY RELAY, with the cluster's ID."""
+
 
 class Relay:
     """Chooses the node to relay to, and monitors it.
@@ -52,6 +56,8 @@ class Relay:
         self._tunnels: dict[Client, _Tunnel] = {}
         self._login_at_s = -inf
         """When to try `masterauth` again, after a node has rejected it."""
+        self._cluster_id = 0
+        """That of the first node that has had one."""
         self._warnings = RateLimit(1, WARNING_INTERVAL_MS)
 
     @property
@@ -70,6 +76,20 @@ class Relay:
         tunnel = self._tunnels.pop(client, None)
         if tunnel is not None:
             tunnel.close()
+
+    def admit_node(self, address: Address, cluster_id: int) -> bool:
+        """Return whether a node is of the cluster that the clients have used so far. If not, abandon the node."""
+        self._cluster_id = self._cluster_id or cluster_id
+        if cluster_id == self._cluster_id:
+            return True
+        if self._warnings.acquire(1000 * trio.current_time()):
+            log.warning(
+                "Gateway: %s:%d does not belong to cluster %016x. To use another cluster, restart the gateway.",
+                *address,
+                self._cluster_id,
+            )
+        self.abandon_node(address)
+        return False
 
     def abandon_node(self, address: Address) -> None:
         """Switch to the next node, if `address` is the one in use."""
@@ -238,12 +258,17 @@ class _Tunnel:
         if self._handshake is None:
             self._to_client += data
             self.on_writable()
-        elif (reply := self._handshake.feed(data)) == b"+OK":
+        elif (reply := self._handshake.feed(data)) is not None:
+            self._finish_handshake(reply)
+
+    def _finish_handshake(self, reply: bytes) -> None:
+        assert self._node is not None
+        if (accepted := _ACCEPTED.match(reply)) is None:
+            self._finish(reply + b"\r\n")
+        elif self._relay.admit_node(self._node.address, int(accepted[1], 16)):
             self._handshake = None
             self._watch()
             self.on_readable()  # Under TLS, input may already have been taken from the socket.
-        elif reply is not None:
-            self._finish(reply + b"\r\n")
 
     def on_lost(self, why: DisconnectReason, detail: str) -> None:
         assert self._node is not None

@@ -31,6 +31,13 @@ def require_cluster(server: DataNode) -> Cluster:
     return server.cluster
 
 
+def require_recipient(server: DataNode, node_id: bytes) -> None:
+    """Reject another node's request unless it is meant for this node."""
+    # 1. B stops. 2. A node of another cluster starts at B's address. 3. A must not use that cluster's keys.
+    if node_id != server.cluster.core.myself.id.encode():
+        raise CommandError("Another node is running at this address", "TRYAGAIN")
+
+
 def parse_slot(word: bytes) -> int:
     """Parse a slot number, or raise CommandError."""
     slot = integer_or_none(word)

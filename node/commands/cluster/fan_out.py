@@ -15,18 +15,19 @@ from ...protocol.errors import CommandError
 from ...protocol.reply import RESP2, RESP3, bulk
 from ...server.data_node import DataNode
 from ..components import node_command
-from .admin import require_cluster
+from .admin import require_cluster, require_recipient
 
 
-@node_command("cluster|fanout", arity=4, flags="admin noscript no_multi skip_slowlog", since="9.0.0", group="cluster")
+@node_command("cluster|fanout", arity=5, flags="admin noscript no_multi skip_slowlog", since="9.0.0", group="cluster")
 def cluster_fanout(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER FANOUT request slots -> bulk
+    """CLUSTER FANOUT request slots node-id -> bulk
 
     An internal command that runs a module's shard function as a client of another node.
     Complexity: Depends on the function.
     """
     require_cluster(server)
     require_node(client)
+    require_recipient(server, args[4])
     try:
         request, slots = Request(*unpack(args[2])), slot_set.decode(args[3])
         user, database = server.users.get(request.user), server.keyspace.databases[request.database]

@@ -6,17 +6,17 @@ from ...execution.acl.auth import block_if_throttled, start_session
 from ...execution.acl.certificate_login import log_in_by_certificate
 from ...execution.client import Client
 from ...protocol.errors import CommandError, SyntaxError_
-from ...protocol.reply import NO_REPLY, OK, simple
+from ...protocol.reply import NO_REPLY, simple
 from ...server.data_node import DataNode
 from ..components import node_command
-from .admin import require_cluster
+from .admin import require_cluster, require_recipient
 
 _FLAGS = "admin noscript loading stale no_auth no_multi allow_busy"
 
 
 @node_command("cluster|gateway", arity=-4, flags=_FLAGS, since="7.2.0", group="cluster")
 def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER GATEWAY <UPSTREAM | RELAY> address [credential [credential ...]] -> status
+    """CLUSTER GATEWAY <UPSTREAM | RELAY> address [argument [argument ...]] -> status
 
     Internal. Turns a new connection into a gateway's upstream connection, or into a client of this node's gateway.
     Complexity: O(1)
@@ -29,7 +29,8 @@ def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> byte
     is_trusted = identity.can_vouch(client)
     address = identity.proxied_address(client, args[3])
     match [args[2].upper(), *args[4:]]:
-        case [b"UPSTREAM", name, password, digest]:
+        case [b"UPSTREAM", name, password, digest, node_id]:
+            require_recipient(server, node_id)
             if identity.needs_password(
                 server.users, client, name, digest, is_trusted=is_trusted
             ) and block_if_throttled(server.users, client, args, name):
@@ -45,7 +46,7 @@ def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> byte
             start_session(server.users, client)
             log_in_by_certificate(server.users, client, certificate_names)
             gateway.attach(connection)
-            reply = OK
+            reply = simple(b"OK %016x" % server.cluster.core.view.find_cluster_id())
         case _:
             raise SyntaxError_
     client.peer = address

@@ -25,7 +25,7 @@ REQUESTS = [
     "CONFIG GET requirepass hunter2",
     "ACL SETUSER me on >hunter2",
     "CATALOG SET masterauth hunter2",
-    "CLUSTER GATEWAY UPSTREAM address me hunter2 digest",
+    "CLUSTER GATEWAY UPSTREAM address me hunter2 digest id",
     "MODULE LOADEX name CONFIG name.password hunter2",
     "SENTINEL SET primary auth-pass hunter2",
     "SENTINEL CONFIG SET sentinel-pass hunter2",

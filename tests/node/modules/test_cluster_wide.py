@@ -218,7 +218,7 @@ def test_caller_needs_permission_on_every_shard(cluster: LocalCluster) -> None:
 @pytest.mark.parametrize(
     "command",
     [
-        ("CLUSTER", "FANOUT", "", ""),
+        ("CLUSTER", "FANOUT", "", "", ""),
         ("METADATA", "UPDATE", 0, 1 << 62, b"\x80"),
         ("METADATA", "RESTORE", b"\x80"),
     ],

@@ -84,7 +84,7 @@ def test_flood_before_login_is_bounded(node: InProcessNode, port: str, wait: str
             node.server.gateway.attach(connection)
         elif port == "relayed":  # The relay logs in with its own password, and then passes its client's bytes on.
             sock.send(b"AUTH right\r\nCLUSTER GATEWAY RELAY 10.0.0.2:5\r\n")
-            assert receive_all(node, sock) == b"+OK\r\n+OK\r\n"
+            assert receive_all(node, sock) == b"+OK\r\n+OK %016x\r\n" % node.server.cluster.core.view.find_cluster_id()
         if wait == "paused":
             assert node.exchange(b"CLIENT PAUSE 100000\r\n") == b"+OK\r\n"
         unsent, sent_bytes, peak_bytes, idle_iterations = WAITS[wait], 0, 0, 0

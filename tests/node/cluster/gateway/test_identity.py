@@ -68,17 +68,19 @@ def test_throttled_login_keeps_its_place_in_a_pipeline(gateway: Deployment) -> N
 
 def test_gateway_protocol_gives_an_ordinary_user_no_extra_rights(gateway: Deployment) -> None:
     gateway.connect("ACL SETUSER admin on ~* +@all", "ACL SETUSER bob on >pw ~b +@all -acl -select -monitor")
-    admin_digest = sha256(b"10").digest()
+    admin_digest, far_id = sha256(b"10").digest(), gateway.far.call("CLUSTER", "MYID")
     for user, expected in ((b"bob", "-WRONGPASS"), (b"default", "")):
         client = gateway.connect(f"AUTH {user.decode()} pw", port=gateway.far.port)
-        client.sock.sendall(encode_commands([[*b"CLUSTER GATEWAY UPSTREAM x admin x".split(), admin_digest]]))
+        client.sock.sendall(encode_commands([[*b"CLUSTER GATEWAY UPSTREAM x admin x".split(), admin_digest, far_id]]))
         reply = client.read()
         assert reply.startswith(expected) if expected else reply[0].isdigit()
     relay = gateway.connect("AUTH bob pw", port=gateway.far.port)
     assert relay.call("CLUSTER GATEWAY RELAY x admin").startswith("-NOPERM")
     attempts = [[b"STATE", b"", *each.split()] for each in (b"SELECT 2", b"MONITOR", b"SUBSCRIBE c", b"SET a 1")]
     for words in (*attempts, [b"LOGIN", b"admin", b"", admin_digest]):
-        client = gateway.connect("AUTH bob pw", "CLUSTER GATEWAY UPSTREAM x bob pw x", port=gateway.far.port)
+        client = gateway.connect(
+            "AUTH bob pw", f"CLUSTER GATEWAY UPSTREAM x bob pw x {far_id.decode()}", port=gateway.far.port
+        )
         client.sock.sendall(encode_commands([control(*words), [b"PING"]]))
         with client.sock.makefile("rb") as output:
             assert b"PONG" not in output.read()
@@ -130,7 +132,9 @@ def test_subscriber_that_revokes_its_own_channels_gets_the_reply(gateway: Deploy
 def test_node_releases_the_reply_of_a_command_that_closes_its_connection(gateway: Deployment) -> None:
     gateway.connect("ACL SETUSER bob on >pw +@all")
     upstream = gateway.connect("AUTH bob pw", port=gateway.far.port)
-    _, boundary = upstream.call("CLUSTER GATEWAY UPSTREAM x bob pw x").split()
+    _, boundary = upstream.call(
+        f"CLUSTER GATEWAY UPSTREAM x bob pw x {gateway.far.call('CLUSTER', 'MYID').decode()}"
+    ).split()
     upstream.send("ACL DELUSER bob")  # Without END, as when a time slice ends before it.
     with upstream.sock.makefile("rb") as output:
         assert FrameParser(bytes.fromhex(boundary)).feed(output.read()) == [(b":1\r\n", Frame.CLOSING, b"")]

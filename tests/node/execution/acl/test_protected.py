@@ -27,7 +27,16 @@ def test_address_named_by_a_gateway_can_only_withdraw_local_access(peer: bytes, 
         node.connection.sock = Mock(wraps=sock, family=socket.AF_INET)
         node.connection.peer = node.connection.client.peer = peer
         if named is not None:
-            handshake = [b"CLUSTER", b"GATEWAY", b"UPSTREAM", named, b"default", b"", b""]
+            handshake = [
+                b"CLUSTER",
+                b"GATEWAY",
+                b"UPSTREAM",
+                named,
+                b"default",
+                b"",
+                b"",
+                node.server.cluster.core.myself.id.encode(),
+            ]
             assert node.exchange(encode_commands([handshake])).startswith(b"+")
         for command, rejection in COMMANDS.items():
             is_allowed = rejection not in node.exchange(encode_commands([command.split()]))
