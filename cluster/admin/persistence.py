@@ -1,12 +1,15 @@
 """Find the steps that would lose keys because a node has neither an AOF nor save points."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from enum import IntEnum
 
 from .._util.terminal import counted
-from ..errors import NodeRefused
+from ..errors import NodeRefused, OperatorError
+from .connections import AdminConnection
 from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
+from .plan import Address
 from .settings import predict_settings, read_settings
 from .survival import survives_stop
 from .topology import Member, Topology
@@ -84,14 +87,24 @@ def list_departure_losses(
 
 
 def list_stop_losses(node: Member) -> Iterator[Loss]:
-    """Yield a loss if a node would not save its data when it stops, unless it is a replica with a working link."""
+    """Yield a loss if a node would not save its data when it stops, unless it follows a primary that answers."""
     # A node without keys can lose functions, indexes, or the deletion of keys that its old files still have.
     has_data = node.key_count or int(node.info["rdb_changes_since_last_save"])
     # A primary's replicas do not count. 1. A replica lags, or is stopped too. 2. The primary's last writes are lost.
-    if has_data and node.info.get("master_link_status") != "up" and not survives_stop(_read_persistence(node)):
+    if has_data and not (_has_working_primary(node) or survives_stop(_read_persistence(node))):
         data = counted(node.key_count, "key") if node.key_count else "latest changes"
         problem = f"{node.address} does not save its {data} when it stops"
         yield Loss(Risk.DATA, problem, "Run `CONFIG SET shutdown-on-sigterm save` on that node first")
+
+
+def _has_working_primary(node: Member) -> bool:
+    """Ask the primary too, because the link to a primary that hangs counts as up until `repl-timeout`."""
+    if node.info.get("master_link_status") != "up":
+        return False
+    address = Address(node.info["master_host"], int(node.info["master_port"]))
+    with suppress(OperatorError), AdminConnection(address, node.connection.access) as primary:
+        return bool(primary.call("PING"))
+    return False
 
 
 def _predict_saving(node: Member, settings: Mapping[str, str | None] | None = None) -> _Saving:

@@ -291,6 +291,22 @@ def test_stopping_a_node_with_unsaved_changes_but_no_keys_needs_a_flag(tmp_path:
         cluster.destroy()
 
 
+def test_replica_of_a_hanging_primary_may_be_the_last_copy(tmp_path: Path) -> None:
+    where = ("--dir", tmp_path / "cluster")
+    succeed("create", "--nodes", 2, "--replicas", 1, "--set", "save=", "--port", 0, *where)
+    cluster = LaunchedCluster.load(tmp_path / "cluster")
+    try:
+        primary, replica = (node.port for node in cluster.nodes)
+        with Connection("127.0.0.1", primary) as connection:
+            connection.call("SET", "k", "unsaved")
+            assert connection.call("WAIT", 1, 0) == 1
+        succeed("kill", "--signal", "STOP", primary, *where)
+        result = run("stop", replica, *where)
+        assert (result.exit_code, "does not save its 1 key" in result.output) == (1, True)
+    finally:
+        cluster.destroy()
+
+
 def test_node_that_cannot_be_asked_is_stopped_only_with_the_flag(tmp_path: Path) -> None:
     where, wrong_login = ("--dir", tmp_path / "cluster"), ("--password", "wrong")
     succeed("create", "--nodes", 1, "--set", "requirepass=right", "--port", 0, *where)
