@@ -3,12 +3,12 @@
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache, partial
-from itertools import chain, compress, count, groupby, repeat
+from functools import partial
+from itertools import compress, groupby, repeat
 from operator import itemgetter
 from typing import IO, NamedTuple
 
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, pinned_slot_of
+from pyredis_cluster.gossip.model.slots import SLOT_COUNT, pinned_slot_of
 from pyredis_cluster.node.persistence.rdb.batch import encode_batches
 from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.protocol.errors import CommandError
@@ -21,12 +21,11 @@ from pyredis_cluster.node.storage.types.base import Commands
 from pyredis_cluster.node.storage.types.rewrite import COMMAND_MAX_BYTES, rewrite_elements, rewrite_key
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
-from ..admin.values import AnyValue, format_of, prepare_decoding, to_payload
+from ..admin.values import format_of, prepare_decoding, to_payload
 from ..errors import OperatorError
 
 DATABASES_MAX = 16_384
 _READ_BYTES = 1 << 17
-_SLOT_TAGS = SlotTags()
 _STREAM_DUMP_MAX_BYTES = 64 << 20
 """A larger stream is written entry by entry, to stay well below proto-max-bulk-len."""
 
@@ -79,12 +78,19 @@ class KeyGroup(NamedTuple):
         """Return one entry for each value format."""
         return {bytes if type(entry[2]) is bytes else format_of(entry[2]): entry for entry in self.entries}
 
+    def is_split(self, entry: Entry) -> bool:
+        """Return whether an entry's value takes more than one command."""
+        value = entry[2]
+        if isinstance(value, bytes):
+            return len(value) > COMMAND_MAX_BYTES
+        is_too_large = isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
+        return is_too_large or not (self.is_first and self.is_last)
+
     def to_commands(self, *, in_batches: bool = True, replace: bool = True) -> Commands:
-        """Yield the commands that write these keys. A later part adds to its key.
+        """Yield the commands that write these keys. A split value is built in place, and always replaces its key.
 
         Args:
-            replace: If false, one command creates each key, unless the key exists. That command is SET NX or RENAMENX,
-                or else fails with BUSYKEY. RENAMENX fails if the key has expired.
+            replace: If false, a command whose key exists fails with BUSYKEY, or is SET and replies with nil.
         """
         rewrite = partial(self._rewrite, replace=replace)
         if in_batches and self.is_first and self.is_last:
@@ -93,40 +99,16 @@ class KeyGroup(NamedTuple):
 
     def _rewrite(self, entry: Entry, *, replace: bool) -> Commands:
         _, key, value, expiry_ms = entry
-        if not (self.is_first and self.is_last) or _is_too_large(value):
-            yield from self._rewrite_part(entry, replace=replace)
+        if self.is_split(entry):
+            if self.is_first:
+                yield [b"UNLINK", key]
+            yield from map(unwrap_optional, rewrite_elements(key, value, expiry_ms if self.is_last else None))
         elif isinstance(value, bytes):
             [command] = rewrite_key(key, value, expiry_ms)
             yield command if replace else [*command, b"NX"]
         else:
             command = [b"RESTORE", key, b"%d" % (expiry_ms or 0), to_payload(value), b"ABSTTL"]
             yield [*command, b"REPLACE"] if replace else command
-
-    def _rewrite_part(self, entry: Entry, *, replace: bool) -> Commands:
-        # 1. The first part creates the key. 2. A client changes a field. 3. A later part would overwrite that field.
-        _, key, value, expiry_ms = entry
-        staging_key = _name_staging_key(key)
-        if self.is_first:  # An interrupted run may have left the staging key.
-            yield [b"UNLINK", key, staging_key] if replace else [b"UNLINK", staging_key]
-        commands = rewrite_elements(key if replace else staging_key, value, expiry_ms if self.is_last else None)
-        yield from map(unwrap_optional, commands)
-        if self.is_last and not replace:
-            yield [b"RENAMENX", staging_key, key]
-            yield [b"UNLINK", staging_key]
-
-
-def _is_too_large(value: AnyValue) -> bool:
-    if isinstance(value, bytes):
-        return len(value) > COMMAND_MAX_BYTES
-    return isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
-
-
-@lru_cache(maxsize=64)
-def _name_staging_key(key: bytes) -> bytes:
-    """Return a name in the same slot. It starts with the key, so that it matches the same ACL patterns."""
-    slot = key_slot(key)
-    tags = chain([_SLOT_TAGS[slot]], (b"%d" % number for number in count()))  # The key may have an opening brace.
-    return next(name for tag in tags if key_slot(name := b"%b:restoring{%b}" % (key, tag)) == slot)
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +169,7 @@ class Snapshot:
                 if not data:
                     reader.close()
                 entries = reader.feed(data)
-                part = reader.take_part() if in_parts else None
+                part = reader.take_part() if in_parts and not entries else None  # Only if it fills the chunk.
             except RdbFormatError as error:
                 raise OperatorError(f"{self.name}: {error}") from error
             groups: list[KeyGroup] = []

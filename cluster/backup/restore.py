@@ -14,7 +14,6 @@ from contextlib import ExitStack
 
 import msgpack
 from pyredis_cluster.client.protocol.errors import ResponseError
-from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.persistence.rdb.writer import (
     CLUSTER_ID_AUX,
     CLUSTER_NAME_AUX,
@@ -26,7 +25,7 @@ from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
 from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
-from ..admin.connections import PIPELINE_COMMANDS_MAX, Access, AdminConnection, command_text, in_parallel
+from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.durability import MIN_REPLICAS, REPLICA_MINIMUMS, describe_replica_shortage
 from ..admin.evictions import hold_eviction, list_setting_losses, require_no_evictions
 from ..admin.libraries import list_libraries, load_libraries
@@ -40,9 +39,7 @@ from .layout import Layout, Servers, reject_unfinished_import
 from .records import KeyGroup, Snapshot
 from .retention import can_replace
 from .storage import MANIFEST, Location, is_backup
-
-CALL_TIMEOUT_MS = 60_000.0
-REPLICATION_TIMEOUT_MS = 50_000
+from .writer import CALL_TIMEOUT_MS, KeyWriter
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the additional bytes read and keys written."""
@@ -405,63 +402,12 @@ def try_restore(connection: AdminConnection, layout: Layout, database: int, key:
         ) from NodeRefused(connection.address, "RESTORE", reply.message)
 
 
-class _Writer:
-    """Sends keys to one primary, which stores them while the caller prepares the next ones."""
-
-    def __init__(self, primary: Member, connection: AdminConnection, *, replace: bool) -> None:
-        self._connection = connection
-        self._replace = replace
-        self._selected = 0
-        self._unanswered: list[list[bytes]] = []
-        if "keyspace_listeners" in primary.info:  # The snapshot has their effects already.
-            self.call("CLIENT", "NO-LISTENERS", "ON")
-        # Redis and standalone nodes take no batches, and the user may lack the permission.
-        self._takes_batches = not isinstance(
-            connection.pipeline([batch_command(b"")], CALL_TIMEOUT_MS)[0], ResponseError
-        )
-
-    def call(self, *args: str | bytes | int) -> None:
-        self.wait()
-        self._connection.call(*args)
-
-    def send(self, group: KeyGroup) -> None:
-        if group.database != self._selected:
-            # Not pipelined: if SELECT failed, the commands after it would run in the previous database.
-            self.call("SELECT", group.database)
-            self._selected = group.database
-        commands = group.to_commands(in_batches=self._takes_batches, replace=self._replace)
-        while pipeline := [*itertools.islice(commands, PIPELINE_COMMANDS_MAX)]:
-            self.wait()
-            self._connection.begin(pipeline)
-            self._unanswered = pipeline
-
-    def wait(self) -> None:
-        """Wait for the outstanding replies, and raise OperatorError if a command has failed."""
-        commands, self._unanswered = self._unanswered, []
-        for command, reply in zip(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
-            error = reply if isinstance(reply, ResponseError) else None
-            if (command[0], reply) in ((b"SET", None), (b"RENAMENX", 0)) or (error and error.code == "BUSYKEY"):
-                raise OperatorError(
-                    f"a key to be loaded has appeared on {self._connection.address}: a client is writing, or two files "
-                    "have that key. The key was kept, and only some keys have been loaded. "
-                    "Stop the clients, and use --replace to overwrite existing keys."
-                )
-            if error and (command[0], error.message) != (b"RENAMENX", "ERR no such key"):
-                raise NodeRefused(self._connection.address, command_text(command[:2]), error.message)
-
-    def wait_for_replicas(self, count: int) -> None:
-        """Raise OperatorError unless `count` replicas confirm the keys, as they cannot if the primary is cut off."""
-        if count and self._connection.call("WAIT", count, REPLICATION_TIMEOUT_MS, timeout_ms=CALL_TIMEOUT_MS) < count:
-            raise OperatorError(
-                f"a replica of {self._connection.address} has not confirmed the keys, so a failover could lose them. "
-                "Run `check`, and then repeat the command with --replace."
-            )
-
-
 def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback, *, replace: bool) -> None:
     with ExitStack() as stack:
         connections = layout.open_connections(stack)
-        writers = {each.node_id: _Writer(each, connections[each.node_id], replace=replace) for each in layout.primaries}
+        writers = {
+            each.node_id: KeyWriter(each, connections[each.node_id], replace=replace) for each in layout.primaries
+        }
         for chunk in snapshot.read():
             for group in chunk.groups:
                 for owner, share in group.split(layout.owners, layout.unsharded).items():

@@ -11,7 +11,7 @@ from ..admin.connections import AdminConnection
 from ..admin.topology import Member
 from ..backup.layout import Servers
 from ..backup.records import DatabaseMap
-from ..backup.restore import CALL_TIMEOUT_MS
+from ..backup.writer import CALL_TIMEOUT_MS
 from ..errors import NodeRefused, OperatorError
 from .errors import is_transient
 

@@ -14,7 +14,7 @@ from ..admin.connections import AdminConnection, command_text, in_parallel
 from ..admin.topology import Member
 from ..backup.layout import Layout, Servers
 from ..backup.records import DatabaseMap, Snapshot
-from ..backup.restore import CALL_TIMEOUT_MS
+from ..backup.writer import CALL_TIMEOUT_MS
 from ..errors import NodeRefused, OperatorError
 from ..resharding.slot_keys import each_database
 from .libraries import merge_libraries

@@ -1,9 +1,9 @@
 """Backups are consistent, are verified by checksum, and restore into a cluster with other shards."""
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import reduce
+from functools import partial, reduce
 from pathlib import Path
 
 import pytest
@@ -17,6 +17,7 @@ from pyredis_cluster.backup import restore as restoring
 from pyredis_cluster.backup.create import Manifest, take_backup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.backup.retention import delete_old
+from pyredis_cluster.backup.writer import STAGING_TTL_MS
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
@@ -238,22 +239,46 @@ def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: st
         node.call("EXPIRE", key, 10_000)
         saved = node.call("DEBUG", "DIGEST")
         take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        run = partial(restore, seeds, ACCESS, tmp_path / "backup")
         node.call("FLUSHALL")
-
-        def interrupt(*_: int) -> None:
-            if node.call("DBSIZE"):
-                raise OperatorError("interrupted")
-
-        with pytest.raises(OperatorError, match="interrupted"):
-            restore(seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=interrupt)
-        restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
-        assert node.call("DEBUG", "DIGEST") == saved
-        node.call("FLUSHALL")
-        restore(
-            seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=lambda *_: seen.add(node.call("HLEN", key))
-        )
+        run(replace=False, on_progress=lambda *_: seen.add(node.call("HLEN", key)))
+        run(replace=True, on_progress=lambda *_: seen.add(node.call("HLEN", key)))
         assert seen <= {0, 30_000}
         assert node.call("DEBUG", "DIGEST") == saved
+
+        def while_staging(action: Callable[[], object]) -> Callable[[int, int], None]:
+            pending = [action]
+            return lambda *_: pending.pop()() if pending and node.call("DBSIZE") == 2 else None
+
+        run(replace=True, on_progress=while_staging(lambda: run(replace=True, on_progress=on_progress)))
+        assert node.call("DEBUG", "DIGEST") == saved
+        with pytest.raises(ZeroDivisionError):
+            run(replace=True, on_progress=while_staging(lambda: 1 / 0))
+        [leftover] = {*node.call("KEYS", "*")} - {key.encode()}
+        assert 0 < node.call("PTTL", leftover) <= STAGING_TTL_MS
+        node.call("DEL", leftover)
+        assert node.call("DEBUG", "DIGEST") == saved
+        with pytest.raises(OperatorError, match="has lost a part"):
+            run(replace=True, on_progress=while_staging(lambda: node.call("FLUSHALL")))
+        assert node.call("DBSIZE") == 0
+
+
+@pytest.mark.system
+def test_large_hash_is_restored_although_its_first_fields_have_expired(tmp_path: Path) -> None:
+    fields = [b"%d" % (number * 2654435761) for number in range(30_000)]
+    with testing.LocalNode() as node:
+        seeds = [Address("127.0.0.1", node.port)]
+        node.call("HSET", "key", *(word for field in fields for word in (field, "value")))
+        node.call("HEXPIRE", "key", 10_000, "FIELDS", len(fields) - 1, *fields[:-1])
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        node.elapse(20_000)
+        node.call("SET", "key", "replaced")
+        restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
+        assert [node.call(*each) for each in (["KEYS", "*"], ["HKEYS", "key"], ["TTL", "key"])] == [
+            [b"key"],
+            fields[-1:],
+            -1,
+        ]
 
 
 @pytest.mark.system
@@ -283,7 +308,7 @@ def test_restore_skips_an_expired_collection_and_keeps_a_new_library(
 
 @pytest.mark.system
 def test_restore_fails_if_the_keys_reach_no_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyredis_cluster.backup.restore.REPLICATION_TIMEOUT_MS", 100)
+    monkeypatch.setattr("pyredis_cluster.backup.writer.REPLICATION_TIMEOUT_MS", 100)
     with testing.LocalCluster(shards=1, replicas=1) as cluster:
         primary = cluster.primary_for("key")
         (replica,) = cluster.replicas_of(primary)

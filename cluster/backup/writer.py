@@ -1,0 +1,150 @@
+"""Write a snapshot's keys to one primary, so that each key appears with its complete value or not at all."""
+
+import itertools
+import secrets
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.gossip.model.slots import SlotTags
+from pyredis_cluster.node.persistence.rdb.batch import batch_command
+from pyredis_cluster.node.persistence.rdb.reader import Entry
+from pyredis_cluster.node.storage.journal.optional import unwrap_optional
+from pyredis_cluster.node.storage.keyspace.slots import key_slot
+from pyredis_cluster.node.storage.types.packed import has_field_ttls
+from pyredis_cluster.node.storage.types.rewrite import rewrite_elements
+
+from ..admin.connections import PIPELINE_COMMANDS_MAX, AdminConnection, command_text
+from ..admin.topology import Member
+from ..errors import NodeRefused, OperatorError
+from .records import KeyGroup
+
+CALL_TIMEOUT_MS = 60_000.0
+REPLICATION_TIMEOUT_MS = 50_000
+STAGING_TTL_MS = 6 * 3_600_000
+"""How long the staging key of an interrupted run stays. No value may take longer to load."""
+
+_SLOT_TAGS = SlotTags()
+
+
+@dataclass(slots=True)
+class _Staging:
+    """The temporary key in which a large value is being built.
+
+    Attributes:
+        has_field_ttls: Whether the key may have been deleted because all of its fields so far had expired.
+    """
+
+    key: bytes
+    has_field_ttls: bool = False
+
+
+class KeyWriter:
+    """Sends keys to one primary, which stores them while the caller prepares the next ones.
+
+    Args:
+        replace: Whether to overwrite existing keys. Otherwise the first such key raises OperatorError.
+    """
+
+    def __init__(self, primary: Member, connection: AdminConnection, *, replace: bool) -> None:
+        self._connection = connection
+        self._replace = replace
+        self._selected = 0
+        self._unanswered: list[list[bytes]] = []
+        self._staging: _Staging | None = None
+        if "keyspace_listeners" in primary.info:  # The snapshot has their effects already.
+            self._call("CLIENT", "NO-LISTENERS", "ON")
+        # Redis and standalone nodes take no batches, and the user may lack the permission.
+        self._takes_batches = not isinstance(
+            connection.pipeline([batch_command(b"")], CALL_TIMEOUT_MS)[0], ResponseError
+        )
+
+    def send(self, group: KeyGroup) -> None:
+        """Send keys, or the next part of a large value. Raise OperatorError if any command so far has failed."""
+        if group.database != self._selected:
+            # Not pipelined: if SELECT failed, the commands after it would run in the previous database.
+            self._call("SELECT", group.database)
+            self._selected = group.database
+        for is_split, entries in itertools.groupby(group.entries, group.is_split):
+            if is_split:
+                for entry in entries:
+                    self._send_part(entry, is_last=group.is_last)
+            else:
+                whole = group._replace(entries=[*entries])
+                self._pipeline(whole.to_commands(in_batches=self._takes_batches, replace=self._replace))
+
+    def wait(self) -> None:
+        """Wait for the outstanding replies, and raise OperatorError if a command has failed."""
+        commands, self._unanswered = self._unanswered, []
+        for command, reply in zip(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
+            if (command[0], reply) == (b"SET", None) or (isinstance(reply, ResponseError) and reply.code == "BUSYKEY"):
+                raise self._describe_existing_key()
+            if isinstance(reply, ResponseError):
+                raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
+
+    def wait_for_replicas(self, count: int) -> None:
+        """Raise OperatorError unless `count` replicas confirm the keys, as they cannot if the primary is cut off."""
+        if count and self._connection.call("WAIT", count, REPLICATION_TIMEOUT_MS, timeout_ms=CALL_TIMEOUT_MS) < count:
+            raise OperatorError(
+                f"a replica of {self._connection.address} has not confirmed the keys, so a failover could lose them. "
+                "Run `check`, and then repeat the command with --replace."
+            )
+
+    def _call(self, *args: str | bytes | int) -> object:
+        self.wait()
+        return self._connection.call(*args, timeout_ms=CALL_TIMEOUT_MS)
+
+    def _pipeline(self, commands: Iterator[list[bytes]]) -> None:
+        while pipeline := [*itertools.islice(commands, PIPELINE_COMMANDS_MAX)]:
+            self.wait()
+            self._connection.begin(pipeline)
+            self._unanswered = pipeline
+
+    def _send_part(self, entry: Entry, *, is_last: bool) -> None:
+        # Under the key's own name, clients would see a part of the value, and an interruption would leave that part.
+        _, key, value, expiry_ms = entry
+        staging = self._staging or _Staging(_name_staging_key(key))
+        staging.has_field_ttls |= has_field_ttls(value)
+        commands = map(unwrap_optional, rewrite_elements(staging.key, value, None))
+        if self._staging is None:
+            expire = [b"PEXPIRE", staging.key, b"%d" % STAGING_TTL_MS]
+            self._pipeline(iter([next(commands), expire]))
+        self._pipeline(commands)
+        self._staging = None if is_last else staging
+        if is_last:
+            self._publish(staging, key, expiry_ms)
+
+    def _publish(self, staging: _Staging, key: bytes, expiry_ms: int | None) -> None:
+        """Give a complete value its key and its TTL."""
+        # 1. The staging key is flushed or evicted. 2. The next part creates it again, without the earlier parts or TTL.
+        if not self._call("PERSIST", staging.key) and not staging.has_field_ttls:
+            self._call("UNLINK", staging.key)
+            raise OperatorError(f"{self._connection.address} has lost a part of {key[:100]!r} to a flush or eviction")
+        if expiry_ms is not None:
+            self._call("PEXPIREAT", staging.key, expiry_ms)
+        try:
+            reply = self._call("RENAME" if self._replace else "RENAMENX", staging.key, key)
+        except NodeRefused as error:
+            if error.message != "ERR no such key":
+                raise
+            if self._replace:  # The value has expired.
+                self._call("UNLINK", key)
+            return
+        if reply == 0:
+            self._call("UNLINK", staging.key)
+            raise self._describe_existing_key()
+
+    def _describe_existing_key(self) -> OperatorError:
+        return OperatorError(
+            f"a key to be loaded has appeared on {self._connection.address}: a client is writing, or two files have "
+            "that key. The key was kept, and only some keys have been loaded. "
+            "Stop the clients, and use --replace to overwrite existing keys."
+        )
+
+
+def _name_staging_key(key: bytes) -> bytes:
+    """Return an unused name in the same slot. It starts with the key, so that it matches the same ACL patterns."""
+    slot, prefix = key_slot(key), b"%b:restoring-%b" % (key, secrets.token_hex(4).encode())
+    numbers = (b"%d" % number for number in itertools.count())  # For a key that has an opening brace, but no tag.
+    names = (b"%b{%b}" % (prefix, tag) for tag in itertools.chain([_SLOT_TAGS[slot]], numbers))
+    return next(name for name in names if key_slot(name) == slot)
