@@ -3,7 +3,7 @@
 import itertools
 import secrets
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import suppress
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SlotTags
@@ -11,12 +11,13 @@ from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.persistence.rdb.reader import Entry
 from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
-from pyredis_cluster.node.storage.types.packed import has_field_ttls
+from pyredis_cluster.node.storage.types.hash.value import Hash
+from pyredis_cluster.node.storage.types.packed import kind_of
 from pyredis_cluster.node.storage.types.rewrite import rewrite_elements
 
 from ..admin.connections import PIPELINE_COMMANDS_MAX, AdminConnection, command_text
 from ..admin.topology import Member
-from ..errors import NodeRefused, OperatorError
+from ..errors import NodeRefused, NodeUnreachable, OperatorError
 from .records import KeyGroup
 
 CALL_TIMEOUT_MS = 60_000.0
@@ -24,19 +25,9 @@ REPLICATION_TIMEOUT_MS = 50_000
 STAGING_TTL_MS = 6 * 3_600_000
 """How long the staging key of an interrupted run stays. No value may take longer to load."""
 
+_PLACEHOLDER_FIELD = secrets.token_hex(16).encode()
+"""Keeps a staging key in existence while all of its other fields have expired."""
 _SLOT_TAGS = SlotTags()
-
-
-@dataclass(slots=True)
-class _Staging:
-    """The temporary key in which a large value is being built.
-
-    Attributes:
-        has_field_ttls: Whether the key may have been deleted because all of its fields so far had expired.
-    """
-
-    key: bytes
-    has_field_ttls: bool = False
 
 
 class KeyWriter:
@@ -51,7 +42,8 @@ class KeyWriter:
         self._replace = replace
         self._selected = 0
         self._unanswered: list[list[bytes]] = []
-        self._staging: _Staging | None = None
+        self._staging_key: bytes | None = None
+        """The temporary key in which a large value is being built."""
         if "keyspace_listeners" in primary.info:  # The snapshot has their effects already.
             self._call("CLIENT", "NO-LISTENERS", "ON")
         # Redis and standalone nodes take no batches, and the user may lack the permission.
@@ -102,37 +94,42 @@ class KeyWriter:
 
     def _send_part(self, entry: Entry, *, is_last: bool) -> None:
         # Under the key's own name, clients would see a part of the value, and an interruption would leave that part.
-        _, key, value, expiry_ms = entry
-        staging = self._staging or _Staging(_name_staging_key(key))
-        staging.has_field_ttls |= has_field_ttls(value)
-        commands = map(unwrap_optional, rewrite_elements(staging.key, value, None))
-        if self._staging is None:
-            expire = [b"PEXPIRE", staging.key, b"%d" % STAGING_TTL_MS]
-            self._pipeline(iter([next(commands), expire]))
-        self._pipeline(commands)
-        self._staging = None if is_last else staging
-        if is_last:
-            self._publish(staging, key, expiry_ms)
-
-    def _publish(self, staging: _Staging, key: bytes, expiry_ms: int | None) -> None:
-        """Give a complete value its key and its TTL."""
-        # 1. The staging key is flushed or evicted. 2. The next part creates it again, without the earlier parts or TTL.
-        if not self._call("PERSIST", staging.key) and not staging.has_field_ttls:
-            self._call("UNLINK", staging.key)
-            raise OperatorError(f"{self._connection.address} has lost a part of {key[:100]!r} to a flush or eviction")
-        if expiry_ms is not None:
-            self._call("PEXPIREAT", staging.key, expiry_ms)
+        _, key, value, _ = entry
+        staging_key = self._staging_key or _name_staging_key(key)
+        commands = map(unwrap_optional, rewrite_elements(staging_key, value, None))
         try:
-            reply = self._call("RENAME" if self._replace else "RENAMENX", staging.key, key)
+            if self._staging_key is None:
+                first = [b"HSET", staging_key, _PLACEHOLDER_FIELD, b""] if kind_of(value) is Hash else next(commands)
+                self._pipeline(iter([first, [b"PEXPIRE", staging_key, b"%d" % STAGING_TTL_MS]]))
+            self._pipeline(commands)
+            if is_last:
+                self._publish(staging_key, entry)
+        except NodeUnreachable:
+            raise  # Commands may still be running, and would create the key again without its TTL.
+        except OperatorError:
+            with suppress(OperatorError):
+                self._call("UNLINK", staging_key)
+            raise
+        self._staging_key = None if is_last else staging_key
+
+    def _publish(self, staging_key: bytes, entry: Entry) -> None:
+        """Give a complete value its key and its TTL."""
+        _, key, value, expiry_ms = entry
+        # 1. The staging key is flushed or evicted. 2. The next part creates it again, without the earlier parts or TTL.
+        if not self._call("PERSIST", staging_key):
+            raise OperatorError(f"{self._connection.address} has lost a part of {key[:100]!r} to a flush or eviction")
+        if kind_of(value) is Hash:
+            self._call("HDEL", staging_key, _PLACEHOLDER_FIELD)
+        if expiry_ms is not None:
+            self._call("PEXPIREAT", staging_key, expiry_ms)
+        try:
+            if not self._call("RENAME" if self._replace else "RENAMENX", staging_key, key):
+                raise self._describe_existing_key()
         except NodeRefused as error:
             if error.message != "ERR no such key":
                 raise
             if self._replace:  # The value has expired.
                 self._call("UNLINK", key)
-            return
-        if reply == 0:
-            self._call("UNLINK", staging.key)
-            raise self._describe_existing_key()
 
     def _describe_existing_key(self) -> OperatorError:
         return OperatorError(
@@ -144,7 +141,8 @@ class KeyWriter:
 
 def _name_staging_key(key: bytes) -> bytes:
     """Return an unused name in the same slot. It starts with the key, so that it matches the same ACL patterns."""
-    slot, prefix = key_slot(key), b"%b:restoring-%b" % (key, secrets.token_hex(4).encode())
+    # After a colon, the name of `tenant:1` would also match `tenant:1:*`.
+    slot, prefix = key_slot(key), b"%b\0restoring-%b" % (key, secrets.token_hex(4).encode())
     numbers = (b"%d" % number for number in itertools.count())  # For a key that has an opening brace, but no tag.
     names = (b"%b{%b}" % (prefix, tag) for tag in itertools.chain([_SLOT_TAGS[slot]], numbers))
     return next(name for name in names if key_slot(name) == slot)

@@ -237,6 +237,7 @@ def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: st
         seeds, seen = [Address("127.0.0.1", node.port)], set()
         node.call("HSET", key, *(b"%d" % (number * 2654435761) for number in range(60_000)))
         node.call("EXPIRE", key, 10_000)
+        node.call("HEXPIRE", key, 10_000, "FIELDS", 1, 0)
         saved = node.call("DEBUG", "DIGEST")
         take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
         run = partial(restore, seeds, ACCESS, tmp_path / "backup")
@@ -256,7 +257,12 @@ def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: st
             run(replace=True, on_progress=while_staging(lambda: 1 / 0))
         [leftover] = {*node.call("KEYS", "*")} - {key.encode()}
         assert 0 < node.call("PTTL", leftover) <= STAGING_TTL_MS
+        assert not leftover.startswith(b"%b:" % key.encode())
         node.call("DEL", leftover)
+        assert node.call("DEBUG", "DIGEST") == saved
+        with pytest.raises(OperatorError, match="OOM"):
+            run(replace=True, on_progress=while_staging(lambda: node.call("CONFIG", "SET", "maxmemory", 1)))
+        node.call("CONFIG", "SET", "maxmemory", 0)
         assert node.call("DEBUG", "DIGEST") == saved
         with pytest.raises(OperatorError, match="has lost a part"):
             run(replace=True, on_progress=while_staging(lambda: node.call("FLUSHALL")))
