@@ -10,7 +10,7 @@ from pyredis_cluster.node.protocol.reply import OK
 from tests.node.sentinel.group import kill, request_failover
 from tests.simulator.nodes import checks
 from tests.simulator.nodes.faults.state_files import put_file, read_file
-from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.script import read_set_aside, settle, wait_for
 from tests.simulator.nodes.stage import Stage
 from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.world import DATA_DIRECTORY, World
@@ -30,6 +30,22 @@ def test_source_that_takes_a_slot_back_need_not_have_saved_it(world: World) -> N
     stage.sleep(0.1)
     source.machine.cut_power()
     stage.finish()
+
+
+@pytest.mark.parametrize("persistence", ["none", "rdb"])
+@simulated(topology="cluster", shards=3, replicas=0)
+def test_source_that_restarts_before_its_release_may_lose_its_tail(world: World, persistence: str) -> None:
+    stage = Stage(world)
+    source, target, _ = stage.nodes
+    stage.set_requests("writes", source)
+    stage.sleep(0.1)
+    stage.migrate_until_handoff(source, target, lambda: stage.cut([target], stage.nodes))
+    stage.wait_for(lambda: target.core.myself.owned >> stage.slot & 1)
+    source.machine.cut_power()
+    stage.start(source)
+    stage.wait_for(lambda: source.is_ready and source.core.myself.config_epoch > target.core.myself.config_epoch)
+    stage.finish()
+    stage.wait_for(lambda: read_set_aside(target))
 
 
 @simulated(topology="cluster", shards=2, slow_s=1.0)

@@ -147,14 +147,21 @@ class Disks:
             slot: shard for slot, shard in self._unserved.items() if not (shard is leader.shard and served >> slot & 1)
         }
 
+    def is_override(self, slot: int, source: Copy, target: Copy) -> bool:
+        """Return whether a slot's owner has overridden a claim that never took effect, so that no key has moved."""
+        is_unserved = (
+            self._unserved.get(slot) is source.shard or source.data.cluster.core.slot_map.unreleased >> slot & 1
+        )
+        return self._former_owners.get(slot, target.shard) is target.shard and bool(is_unserved)
+
     def on_handoff(self, slot: int, source: Copy, target: Copy, *, is_atomic: bool) -> None:
         """Require of the target the keys that were on the source's disk: a move never makes a key less durable."""
-        former, self._former_owners[slot] = self._former_owners.get(slot, target.shard), source.shard
-        was_unserved = self._unserved.pop(slot, None) is source.shard
+        is_override, self._former_owners[slot] = self.is_override(slot, source, target), source.shard
+        self._unserved.pop(slot, None)
         if is_atomic:
             self._unserved[slot] = target.shard
-        if former is target.shard and (was_unserved or source.data.cluster.core.slot_map.unreleased >> slot & 1):
-            return  # No key has moved: the slot's owner has overridden a claim that never took effect.
+        if is_override:
+            return
         earlier = (self._before_handoff.get(job.name) for job in _list_handoffs(source) if slot in job.slots)
         head, promise = target.lowest, next(earlier, None) or source.promise
         for saved, is_synced in (promise.after_crash, False), (promise.after_power_cut, True):

@@ -31,6 +31,8 @@ class Keys:
         """What the target of each key's last MIGRATE has stored."""
         self._owners: dict[int, tuple[Shard, int]] = {}
         """For each slot with keys, the shard with the highest claim, and its config epoch."""
+        self._leftovers = defaultdict[tuple[Shard, int], dict[Key, Entry | None]](dict)
+        """What a shard has gone back to in a slot since another shard has claimed that slot."""
 
     def on_version(self, copy: Copy, version: Version, command: Command | None) -> None:
         """Record the change that a primary has made, for a client's `command` or by itself."""
@@ -64,6 +66,14 @@ class Keys:
             owner, _ = self._owners.get(key.slot, (shard, 0))
             if shard in (owner, self._list_writes(key)[-1].shard):
                 self._add(key, _Write(entry, shard))
+            else:
+                self._leftovers[shard, key.slot][key] = entry
+
+    def on_new_owner(self, slot: int, shard: Shard, *, has_moved: bool) -> None:
+        """Apply a shard's rewinds to a slot that never left it, because the other claim did not take effect."""
+        leftovers = self._leftovers.pop((shard, slot), {})
+        for key, entry in () if has_moved else leftovers.items():
+            self._add(key, _Write(entry, shard))
 
     def check_purges(self, leader: Copy, versions: list[Version]) -> None:
         """Check what a new leader has deleted while another node owned its slots, before a write can hide that."""

@@ -298,6 +298,8 @@ class Truth:
         for slot, source in self._keys.take_slots(leader):
             assert source.leader is not None
             self._observe_replies(source.leader)
+            has_moved = not self._disks.is_override(slot, source.leader, leader)
+            self._keys.on_new_owner(slot, leader.shard, has_moved=has_moved)
             self._keys.check(slot, leader)
             if is_atomic := source.leader.data.migrations.is_handing_off:
                 source.leader.ceded_slots.add(slot)
