@@ -58,7 +58,8 @@ class Relay:
         """When to try `masterauth` again, after a node has rejected it."""
         self._cluster_id = 0
         """That of the first node that has had one."""
-        self._warnings = RateLimit(1, WARNING_INTERVAL_MS)
+        self._login_warnings = RateLimit(1, WARNING_INTERVAL_MS)
+        self._cluster_warnings = RateLimit(1, WARNING_INTERVAL_MS)
 
     @property
     def node_login(self) -> tuple[bytes, bytes] | None:
@@ -82,7 +83,7 @@ class Relay:
         self._cluster_id = self._cluster_id or cluster_id
         if cluster_id == self._cluster_id:
             return True
-        if self._warnings.acquire(1000 * trio.current_time()):
+        if self._cluster_warnings.acquire(1000 * trio.current_time()):
             log.warning(
                 "Gateway: %s:%d does not belong to cluster %016x. To use another cluster, restart the gateway.",
                 *address,
@@ -117,7 +118,7 @@ class Relay:
         """Stop sending a wrong password for a while, because each failure uses up an attempt of this host."""
         if has_tried:
             self._login_at_s = trio.current_time() + LOGIN_RETRY_SECONDS
-        if self._warnings.acquire(1000 * trio.current_time()):
+        if self._login_warnings.acquire(1000 * trio.current_time()):
             log.warning(
                 "Gateway: cannot log in to %s:%d, so one client's wrong passwords delay the logins of all others. "
                 "Set masteruser and masterauth to a user with +cluster|gateway +cluster|slots +cluster|info.",
