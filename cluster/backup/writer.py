@@ -2,7 +2,7 @@
 
 import itertools
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -68,7 +68,10 @@ class KeyWriter:
     def wait(self) -> None:
         """Wait for the outstanding replies, and raise OperatorError if a command has failed."""
         commands, self._unanswered = self._unanswered, []
-        for command, reply in zip(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else (), strict=True):
+        self._check_replies(commands, self._connection.finish(CALL_TIMEOUT_MS) if commands else [])
+
+    def _check_replies(self, commands: list[list[bytes]], replies: Sequence[object]) -> None:
+        for command, reply in zip(commands, replies, strict=True):
             if (command[0], reply) == (b"SET", None) or (isinstance(reply, ResponseError) and reply.code == "BUSYKEY"):
                 raise self._describe_existing_key()
             if isinstance(reply, ResponseError):
@@ -115,21 +118,36 @@ class KeyWriter:
     def _publish(self, staging_key: bytes, entry: Entry) -> None:
         """Give a complete value its key and its TTL."""
         _, key, value, expiry_ms = entry
+        lost = OperatorError(f"{self._connection.address} has lost a part of {key[:100]!r} to a flush or eviction")
         # 1. The staging key is flushed or evicted. 2. The next part creates it again, without the earlier parts or TTL.
-        if not self._call("PERSIST", staging_key):
-            raise OperatorError(f"{self._connection.address} has lost a part of {key[:100]!r} to a flush or eviction")
+        if self._call("PTTL", staging_key) in (-1, -2):
+            raise lost
+        commands = [[b"PERSIST", staging_key]]
         if kind_of(value) is Hash:
-            self._call("HDEL", staging_key, _PLACEHOLDER_FIELD)
+            commands.append([b"HDEL", staging_key, _PLACEHOLDER_FIELD])
         if expiry_ms is not None:
-            self._call("PEXPIREAT", staging_key, expiry_ms)
-        try:
-            if not self._call("RENAME" if self._replace else "RENAMENX", staging_key, key):
-                raise self._describe_existing_key()
-        except NodeRefused as error:
-            if error.message != "ERR no such key":
-                raise
-            if self._replace:  # The value has expired.
+            commands.append([b"PEXPIREAT", staging_key, b"%d" % expiry_ms])
+        # In a transaction, a key that PERSIST finds and RENAME does not can only have been deleted by its own TTLs.
+        existed, *_, renamed = self._transact(
+            [*commands, [b"RENAME" if self._replace else b"RENAMENX", staging_key, key]]
+        )
+        if not existed:
+            raise lost
+        if renamed == 0:
+            raise self._describe_existing_key()
+        if isinstance(renamed, ResponseError):
+            if renamed.message != "ERR no such key":
+                raise NodeRefused(self._connection.address, "RENAME", renamed.message)
+            if self._replace:
                 self._call("UNLINK", key)
+
+    def _transact(self, commands: list[list[bytes]]) -> list[object]:
+        """Run commands in a transaction and return their replies. Raise NodeRefused if it is rejected."""
+        self._call("MULTI")  # Not pipelined: if it failed, the commands would run one by one.
+        commands = [*commands, [b"EXEC"]]
+        replies = self._connection.pipeline(commands, CALL_TIMEOUT_MS)
+        self._check_replies(commands, replies)
+        return [*replies[-1]]
 
     def _describe_existing_key(self) -> OperatorError:
         return OperatorError(

@@ -1,5 +1,6 @@
 """Backups are consistent, are verified by checksum, and restore into a cluster with other shards."""
 
+import itertools
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -17,7 +18,7 @@ from pyredis_cluster.backup import restore as restoring
 from pyredis_cluster.backup.create import Manifest, take_backup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.backup.retention import delete_old
-from pyredis_cluster.backup.writer import STAGING_TTL_MS
+from pyredis_cluster.backup.writer import STAGING_TTL_MS, KeyWriter
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
@@ -267,6 +268,39 @@ def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: st
         with pytest.raises(OperatorError, match="has lost a part"):
             run(replace=True, on_progress=while_staging(lambda: node.call("FLUSHALL")))
         assert node.call("DBSIZE") == 0
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("has_ttl", [False, True])
+def test_old_value_stays_if_the_staging_key_vanishes_before_any_step(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_ttl: bool
+) -> None:
+    intact = KeyWriter._call
+    with testing.LocalNode() as node:
+        seeds = [Address("127.0.0.1", node.port)]
+        node.call("HSET", "key", *(b"%d" % (number * 2654435761) for number in range(60_000)))
+        if has_ttl:
+            node.call("EXPIRE", "key", 10_000)
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        for step in itertools.count():
+            steps = itertools.count()
+
+            def call(
+                writer: KeyWriter, *args: str | bytes | int, step: int = step, steps: Iterator[int] = steps
+            ) -> object:
+                writer.wait()
+                if (staging := node.call("KEYS", "*restoring-*")) and next(steps) == step:
+                    node.call("DEL", *staging)
+                return intact(writer, *args)
+
+            monkeypatch.setattr(KeyWriter, "_call", call)
+            node.call("SET", "key", "old")
+            try:
+                restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
+                break
+            except OperatorError as error:
+                assert ("has lost a part" in str(error), node.call("GET", "key")) == (True, b"old")
+        assert (step > 0, node.call("HLEN", "key")) == (True, 30_000)
 
 
 @pytest.mark.system
