@@ -94,8 +94,14 @@ async def test_every_generated_value_survives_each_way_of_copying_it(
             assert replay(replica, journal, key) == entry, args
             if journal and entry:
                 restore = [b"RESTORE", key, b"%d" % (entry.expiry_ms or 0), dump_value(value), b"ABSTTL"]
-                for commands in rewrite.rewrite_key(key, value, entry.expiry_ms), [restore]:
+                steps = [*rewrite.rewrite_key(key, value, entry.expiry_ms)]
+                for commands in steps, [restore]:
                     assert replay(target, [[b"DEL", key], *commands], key) == entry, args
+                # A migration's target may rewrite its AOF, or sync a replica, while it has only a part of the value.
+                done = rng.randint(1, len(steps))
+                if part := replay(target, [[b"DEL", key], *steps[:done]], key):
+                    copy = [*rewrite.rewrite_key(key, target.client.db.get_raw(key), part.expiry_ms)]
+                    assert replay(target, [[b"DEL", key], *copy, *steps[done:]], key) == entry, args
 
 
 def test_template_expands_to_each_of_its_forms() -> None:

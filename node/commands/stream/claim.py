@@ -27,11 +27,12 @@ from ...storage.types.stream.ids import (
     parse_id,
     parse_ids,
     parse_start,
+    setid_command,
 )
 from ...storage.types.stream.value import Stream
 from .delete import split_ids
 from .groups import require_group
-from .read import check_repeated_names, create_consumer, setid_command, with_new_consumer
+from .read import check_repeated_names, create_consumer, with_new_consumer
 
 AUTOCLAIM_DEFAULT_COUNT: Final = 100
 ATTEMPTS_PER_CLAIM: Final = 10

@@ -15,8 +15,8 @@ from ...protocol.reply import NO_REPLY, array, bulk, check_reply_size, integer
 from ...storage.types.rewrite import REPEATED_NAME_MAX_BYTES
 from ...storage.types.stream import operations as streams
 from ...storage.types.stream.block import ID_MAX, Entry
-from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group, saturate
-from ...storage.types.stream.ids import claim_command, format_entries, format_entry, format_id, parse_id
+from ...storage.types.stream.groups import DELIVERIES_MAX, Consumer, Group
+from ...storage.types.stream.ids import claim_command, format_entries, format_entry, format_id, parse_id, setid_command
 from ...storage.types.stream.value import Stream
 from ._lookup import mark_metadata_modified
 from .delete import Effects
@@ -206,12 +206,6 @@ def xread(client: Client, args: list[bytes]) -> bytes:
 
 
 # XREADGROUP
-
-
-def setid_command(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
-    """Return the XGROUP SETID that replicates a group's position."""
-    read = saturate(group.entries_read)
-    return [b"XGROUP", b"SETID", name, group_name, format_id(group.last_id), b"ENTRIESREAD", b"%d" % read]
 
 
 def create_consumer(client: Client, name: bytes, group: Group, consumer_name: bytes, now_ms: int) -> Consumer:

@@ -25,7 +25,7 @@ from ..readers import CHUNK_ELEMENTS, PartsReader
 from .block import SEQUENCE_BITS, UINT64_MAX, validate_block
 from .groups import NEVER, READ_UNKNOWN, Consumer, Group, saturate
 from .idempotency import DURATION_DEFAULT_SECONDS, DURATION_MAX_SECONDS, ENTRIES_DEFAULT, ENTRIES_MAX, Producers
-from .ids import claim_command, format_id
+from .ids import claim_command, format_id, setid_command
 from .value import Stream
 
 ID_BYTES: Final = 16
@@ -331,6 +331,10 @@ def _rewrite_large(key: bytes, stream: Stream) -> Commands:
     added = saturate(stream.entries_added)
     counters = [b"ENTRIESADDED", b"%d" % added, b"MAXDELETEDID", format_id(stream.max_deleted_id)]
     yield [b"XSETID", key, format_id(stream.last_id), *counters]
+    # No group may have read more than has been added at any step, because a copy of that step would lower the count.
+    for name, group in stream.groups.items():
+        if group.entries_read != READ_UNKNOWN:
+            yield setid_command(key, name, group)
     if stream.producers is not None:
         yield configuration_entry(key, stream.producers)
         for producer, entries in stream.producers.items():
@@ -349,7 +353,7 @@ def _names(stream: Stream) -> Iterator[bytes]:
 def _without_entries(stream: Stream) -> Stream:
     empty = Stream()
     for name, group in stream.groups.items():
-        empty.groups[name] = Group(group.last_id, group.entries_read)
+        empty.groups[name] = Group(group.last_id)
         for consumer in group.consumers.values():
             empty.groups[name].add_consumer(consumer.name, consumer.seen_ms).active_ms = consumer.active_ms
     if (producers := stream.producers) is not None:

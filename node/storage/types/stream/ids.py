@@ -13,7 +13,7 @@ from pyredis_cluster.node.protocol.reply import array, bulk, bulk_array
 
 from ...int_dict import KEY_BYTES
 from .block import ID_MAX, SEQUENCE_BITS, UINT64_MAX, Entry
-from .groups import Group
+from .groups import Group, saturate
 
 _ID_MAX_CHARS: Final = 127
 _ID = re.compile(rb"\s*\+?(\d+)(?:-\s*\+?(\d+))?")
@@ -93,6 +93,12 @@ def format_entries(ids: list[int], entries: list[Entry]) -> bytes:
 
 def format_entry(entry_id: int, entry: Entry) -> bytes:
     return format_entries([entry_id], [entry]).removeprefix(b"*1\r\n")
+
+
+def setid_command(name: bytes, group_name: bytes, group: Group) -> list[bytes]:
+    """Return the XGROUP SETID that replicates a group's position."""
+    read = saturate(group.entries_read)
+    return [b"XGROUP", b"SETID", name, group_name, format_id(group.last_id), b"ENTRIESREAD", b"%d" % read]
 
 
 def claim_command(name: bytes, group_name: bytes, group: Group, entry_id: int, last_id: int) -> list[bytes]:
