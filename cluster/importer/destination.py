@@ -10,13 +10,17 @@ import secrets
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import cache
+from itertools import groupby
 from typing import NamedTuple
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, SlotTags, pinned_slot_of, slot_ranges
 from pyredis_cluster.node.scripting.functions import CHECKPOINT_PREFIX
+from pyredis_cluster.node.storage.journal.optional import unwrap_optional
+from pyredis_cluster.node.storage.keyspace.slots import key_slot
+from pyredis_cluster.node.storage.types.base import Commands
+from pyredis_cluster.node.storage.types.rewrite import rewrite_elements
 
 from ..admin.connections import AdminConnection
 from ..backup.layout import Layout
@@ -29,6 +33,8 @@ BATCH_TIMEOUT_MS = 20_000.0
 BATCH_MAX_BYTES = 4 << 20
 """A larger value or transaction is applied in several batches."""
 
+_SLOT_TAGS = SlotTags()
+
 
 class Position(NamedTuple):
     """A point in a replication stream, with the source database that is selected there."""
@@ -38,9 +44,22 @@ class Position(NamedTuple):
     database: int
 
 
-@cache
 def _checkpoint_key(slot: int) -> bytes:
-    return b"%b{%b}" % (CHECKPOINT_PREFIX, SlotTags()[slot])
+    return b"%b{%b}" % (CHECKPOINT_PREFIX, _SLOT_TAGS[slot])
+
+
+def _list_commands(group: KeyGroup) -> Commands:
+    """Yield the commands that copy keys. A large value has a reserved name until it is complete."""
+    # Under its own name, `abandon` would keep a part of the value. It deletes this name with the checkpoints.
+    for is_split, entries in groupby(group.entries, group.is_split):
+        if not is_split:
+            yield from group._replace(entries=[*entries]).to_commands()
+            continue
+        for _, key, value, expiry_ms in entries:
+            staging_key = _checkpoint_key(key_slot(key)) + b"{part}"
+            yield from map(unwrap_optional, rewrite_elements(staging_key, value, expiry_ms if group.is_last else None))
+            if group.is_last:
+                yield [b"RENAME", staging_key, key]
 
 
 def reject_reserved_keys(keys: Iterable[bytes]) -> None:
@@ -163,7 +182,7 @@ class Destination:
         for lane, share in group.split(self._by_slot, self.unsharded).items():
             assert lane is not None
             size_bytes = 0
-            for encoded in map(encode_command, share.to_commands()):
+            for encoded in map(encode_command, _list_commands(share)):
                 if size_bytes > BATCH_MAX_BYTES:
                     lane.begin_commit(None)
                     size_bytes = 0

@@ -3,8 +3,11 @@
 from pathlib import Path
 
 import pytest
+from pyredis_cluster.admin.losses import LossRefused
+from pyredis_cluster.backup.records import KeyGroup
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.client.transport.connection import Connection
+from pyredis_cluster.importer.destination import Destination
 from pyredis_cluster.importer.libraries import Marker
 from pyredis_cluster.testing import LocalCluster
 
@@ -174,6 +177,24 @@ def test_data_of_an_unfinished_import_is_not_copied_elsewhere(target: LocalClust
     directory, name = (node.call("CONFIG", "GET", each)[1].decode() for each in ("dir", "dbfilename"))
     assert "was saved during an import" in command("import", target, Path(directory, name), exit_code=1)
     assert not is_importing(target)
+
+
+def test_abandoned_import_keeps_no_part_of_a_value(
+    source: ServerProcess, target: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.call("RPUSH", "large", *(f"{number * 2654435761:x}" for number in range(5 * LARGE)))
+    copy = Destination.copy
+
+    def fail_before_the_last_part(destination: Destination, group: KeyGroup) -> None:
+        if group.is_last:
+            destination.commit(None)
+            raise LossRefused("interrupted")
+        copy(destination, group)
+
+    monkeypatch.setattr(Destination, "copy", fail_before_the_last_part)
+    assert "interrupted" in command("import", target, url(source), exit_code=1)
+    command("import", target, "--abandon")
+    assert [key for node in target.nodes for key in node.call("KEYS", "*")] == []
 
 
 def test_source_key_with_the_name_of_a_checkpoint_is_rejected(source: ServerProcess, target: LocalCluster) -> None:
