@@ -14,11 +14,10 @@ from pyredis_cluster.node.persistence.rdb.reader import Entry, SnapshotReader
 from pyredis_cluster.node.protocol.errors import CommandError
 from pyredis_cluster.node.scripting.functions import parse_shebang
 from pyredis_cluster.node.storage.codecs.errors import RdbFormatError
-from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 from pyredis_cluster.node.storage.keyspace import metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot, slot_flags
 from pyredis_cluster.node.storage.types.base import Commands
-from pyredis_cluster.node.storage.types.rewrite import COMMAND_MAX_BYTES, rewrite_elements, rewrite_key
+from pyredis_cluster.node.storage.types.rewrite import COMMAND_MAX_BYTES, rewrite_key
 from pyredis_cluster.node.storage.types.stream.value import Stream
 
 from ..admin.values import format_of, prepare_decoding, to_payload
@@ -78,37 +77,39 @@ class KeyGroup(NamedTuple):
         """Return one entry for each value format."""
         return {bytes if type(entry[2]) is bytes else format_of(entry[2]): entry for entry in self.entries}
 
+    @property
+    def is_whole(self) -> bool:
+        """Whether the entries have complete values, and not one part of a collection."""
+        return self.is_first and self.is_last
+
     def is_split(self, entry: Entry) -> bool:
         """Return whether an entry's value takes more than one command."""
         value = entry[2]
         if isinstance(value, bytes):
             return len(value) > COMMAND_MAX_BYTES
         is_too_large = isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
-        return is_too_large or not (self.is_first and self.is_last)
+        return is_too_large or not self.is_whole
 
     def to_commands(self, *, in_batches: bool = True, replace: bool = True) -> Commands:
-        """Yield the commands that write these keys. A split value is built in place, and always replaces its key.
+        """Yield the commands that write these keys, of which none may be split.
 
         Args:
             replace: If false, a command whose key exists fails with BUSYKEY, or is SET and replies with nil.
         """
-        rewrite = partial(self._rewrite, replace=replace)
-        if in_batches and self.is_first and self.is_last:
+        rewrite = partial(_rewrite, replace=replace)
+        if in_batches:
             return (args for args, _ in encode_batches(self.entries, rewrite, replace=replace))
         return (args for entry in self.entries for args in rewrite(entry))
 
-    def _rewrite(self, entry: Entry, *, replace: bool) -> Commands:
-        _, key, value, expiry_ms = entry
-        if self.is_split(entry):
-            if self.is_first:
-                yield [b"UNLINK", key]
-            yield from map(unwrap_optional, rewrite_elements(key, value, expiry_ms if self.is_last else None))
-        elif isinstance(value, bytes):
-            [command] = rewrite_key(key, value, expiry_ms)
-            yield command if replace else [*command, b"NX"]
-        else:
-            command = [b"RESTORE", key, b"%d" % (expiry_ms or 0), to_payload(value), b"ABSTTL"]
-            yield [*command, b"REPLACE"] if replace else command
+
+def _rewrite(entry: Entry, *, replace: bool) -> Commands:
+    _, key, value, expiry_ms = entry
+    if isinstance(value, bytes):
+        [command] = rewrite_key(key, value, expiry_ms)
+        yield command if replace else [*command, b"NX"]
+    else:
+        command = [b"RESTORE", key, b"%d" % (expiry_ms or 0), to_payload(value), b"ABSTTL"]
+        yield [*command, b"REPLACE"] if replace else command
 
 
 @dataclass(frozen=True, slots=True)

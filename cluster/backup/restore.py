@@ -24,6 +24,7 @@ from pyredis_cluster.node.scripting.functions import IMPORT_LIBRARY
 from pyredis_cluster.node.storage.keyspace.metadata import Metadata
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 
+from .._util.terminal import counted
 from ..admin.catalog import LOGIN_ENTRIES, list_revocation_losses
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.durability import MIN_REPLICAS, REPLICA_MINIMUMS, describe_replica_shortage
@@ -186,7 +187,8 @@ def load_snapshots(
         hold_eviction(layout.topology, layout.primaries, allows_eviction=Risk.EVICTION in allowed)
         warnings += _restore_metadata(snapshots, layout.shards[0], replace=replace)
         _restore_libraries(libraries, layout, replace=replace)
-        in_parallel(lambda snapshot: _write(snapshot, layout, on_progress, replace=replace), snapshots)
+        if expired := sum(in_parallel(lambda each: _write(each, layout, on_progress, replace=replace), snapshots)):
+            warnings.append(f"That includes {counted(expired, 'key')} that had expired, and did not return.")
     if Risk.EVICTION not in allowed:
         require_no_evictions(layout.primaries)
     return warnings + [
@@ -402,7 +404,8 @@ def try_restore(connection: AdminConnection, layout: Layout, database: int, key:
         ) from NodeRefused(connection.address, "RESTORE", reply.message)
 
 
-def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback, *, replace: bool) -> None:
+def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback, *, replace: bool) -> int:
+    """Write a snapshot's keys, and return how many have been left out as expired."""
     with ExitStack() as stack:
         connections = layout.open_connections(stack)
         writers = {
@@ -417,3 +420,4 @@ def _write(snapshot: Snapshot, layout: Layout, on_progress: ProgressCallback, *,
             writer.wait()
         for owner, writer in writers.items():
             writer.wait_for_replicas(sum(replica.link_up for replica in layout.topology.replicas_of(owner)))
+        return sum(writer.expired_keys for writer in writers.values())

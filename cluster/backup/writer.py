@@ -2,6 +2,7 @@
 
 import itertools
 import secrets
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
@@ -12,7 +13,7 @@ from pyredis_cluster.node.persistence.rdb.reader import Entry
 from pyredis_cluster.node.storage.journal.optional import unwrap_optional
 from pyredis_cluster.node.storage.keyspace.slots import key_slot
 from pyredis_cluster.node.storage.types.hash.value import Hash
-from pyredis_cluster.node.storage.types.packed import kind_of
+from pyredis_cluster.node.storage.types.packed import has_field_ttls, kind_of, unpacked
 from pyredis_cluster.node.storage.types.rewrite import rewrite_elements
 
 from ..admin.connections import PIPELINE_COMMANDS_MAX, AdminConnection, command_text
@@ -27,7 +28,8 @@ STAGING_TTL_MS = 6 * 3_600_000
 
 _PLACEHOLDER_FIELD = secrets.token_hex(16).encode()
 """Keeps a staging key in existence while all of its other fields have expired."""
-_SLOT_TAGS = SlotTags()
+_TAG_PREFIX = b"restoring-"
+_SLOT_TAGS = SlotTags(_TAG_PREFIX)
 
 
 class KeyWriter:
@@ -35,10 +37,15 @@ class KeyWriter:
 
     Args:
         replace: Whether to overwrite existing keys. Otherwise the first such key raises OperatorError.
+
+    Attributes:
+        expired_keys: How many keys have been left out, because they had expired by the node's clock.
     """
 
     def __init__(self, primary: Member, connection: AdminConnection, *, replace: bool) -> None:
+        self.expired_keys = 0
         self._connection = connection
+        self._clock_offset_s = _read_time_s(connection) - time.monotonic()
         self._replace = replace
         self._selected = 0
         self._unanswered: list[list[bytes]] = []
@@ -57,7 +64,12 @@ class KeyWriter:
             # Not pipelined: if SELECT failed, the commands after it would run in the previous database.
             self._call("SELECT", group.database)
             self._selected = group.database
-        for is_split, entries in itertools.groupby(group.entries, group.is_split):
+        live = group.entries
+        if self._staging_key is None:  # Writing an expired value would delete the key that has its name by now.
+            now_ms = 1000 * (time.monotonic() + self._clock_offset_s)
+            live = [entry for entry in live if not _has_expired(entry, now_ms, is_whole=group.is_whole)]
+            self.expired_keys += (len(group.entries) - len(live)) * group.is_last
+        for is_split, entries in itertools.groupby(live, group.is_split):
             if is_split:
                 for entry in entries:
                     self._send_part(entry, is_last=group.is_last)
@@ -135,11 +147,8 @@ class KeyWriter:
             raise lost
         if renamed == 0:
             raise self._describe_existing_key()
-        if isinstance(renamed, ResponseError):
-            if renamed.message != "ERR no such key":
-                raise NodeRefused(self._connection.address, "RENAME", renamed.message)
-            if self._replace:
-                self._call("UNLINK", key)
+        if isinstance(renamed, ResponseError) and renamed.message != "ERR no such key":
+            raise NodeRefused(self._connection.address, "RENAME", renamed.message)
 
     def _transact(self, commands: list[list[bytes]]) -> list[object]:
         """Run commands in a transaction and return their replies. Raise NodeRefused if it is rejected."""
@@ -157,10 +166,27 @@ class KeyWriter:
         )
 
 
+def _read_time_s(connection: AdminConnection) -> float:
+    """Return the node's Unix time, or ours if the user may not ask."""
+    [reply] = connection.pipeline([("TIME",)], CALL_TIMEOUT_MS)
+    return time.time() if isinstance(reply, ResponseError) else int(reply[0]) + int(reply[1]) / 1e6
+
+
+def _has_expired(entry: Entry, now_ms: float, *, is_whole: bool) -> bool:
+    """Return whether a key's TTL has passed, or those of all its fields. A part of a hash does not show the latter."""
+    _, _, value, expiry_ms = entry
+    if expiry_ms is not None and expiry_ms <= now_ms:
+        return True
+    if not (is_whole and has_field_ttls(value)):
+        return False
+    value = unpacked(value)
+    return all(0 <= value.expiry_ms(field) <= now_ms for field in value.fields)
+
+
 def _name_staging_key(key: bytes) -> bytes:
     """Return an unused name in the same slot. It starts with the key, so that it matches the same ACL patterns."""
-    # After a colon, the name of `tenant:1` would also match `tenant:1:*`.
-    slot, prefix = key_slot(key), b"%b\0restoring-%b" % (key, secrets.token_hex(4).encode())
-    numbers = (b"%d" % number for number in itertools.count())  # For a key that has an opening brace, but no tag.
-    names = (b"%b{%b}" % (prefix, tag) for tag in itertools.chain([_SLOT_TAGS[slot]], numbers))
+    # It must match no others. After a colon, `tenant:1` would match `tenant:1:*`, and a bare tag might match `*{7}*`.
+    slot, prefix = key_slot(key), b"%b\0%b" % (key, secrets.token_hex(4).encode())
+    others = (b"%b%d" % (_TAG_PREFIX, number) for number in itertools.count())  # If the key has a brace, but no tag.
+    names = (b"%b{%b}" % (prefix, tag) for tag in itertools.chain([_SLOT_TAGS[slot]], others))
     return next(name for name in names if key_slot(name) == slot)

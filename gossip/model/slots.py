@@ -58,13 +58,14 @@ def pinned_slot_of(database: int) -> int:
 class SlotTags:
     """Maps each slot to a short hash tag that hashes to it. Tags are computed on demand, in O(SLOT_COUNT)."""
 
-    def __init__(self) -> None:
+    def __init__(self, prefix: bytes = b"") -> None:
+        self._prefix = prefix
         self._found: dict[int, bytes] = {}
         self._numbers = count()
 
     def __getitem__(self, slot: int) -> bytes:
         while slot not in self._found:
-            tag = b"%d" % next(self._numbers)
+            tag = b"%b%d" % (self._prefix, next(self._numbers))
             self._found.setdefault(key_slot(tag), tag)
         return self._found[slot]
 

@@ -304,6 +304,29 @@ def test_old_value_stays_if_the_staging_key_vanishes_before_any_step(
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("is_cluster", [True, False])
+def test_expired_value_does_not_delete_a_renewed_key(tmp_path: Path, is_cluster: bool) -> None:
+    fields = [b"%d" % (number * 2654435761) for number in range(30_000)]
+    with testing.LocalCluster(shards=1, replicas=0) if is_cluster else testing.LocalNode() as started:
+        node = started.nodes[0] if is_cluster else started
+        seeds = [Address("127.0.0.1", node.port)]
+        for name, (command, _, *arguments) in VALUES.items():
+            node.call(command, name, *arguments)
+            node.call("EXPIRE", name, 10_000)
+        for name, count in ("hash", 2), ("large hash", len(fields)):
+            node.call(
+                "HSETEX", name, "EX", 10_000, "FIELDS", count, *(word for each in fields[:count] for word in (each, 1))
+            )
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        started.elapse(20_000)
+        for name in (*VALUES, "hash", "large hash"):
+            node.call("SET", name, "renewed")
+        renewed = node.call("DEBUG", "DIGEST")
+        [warning] = restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
+        assert (node.call("DEBUG", "DIGEST"), "had expired" in warning) == (renewed, True)
+
+
+@pytest.mark.system
 def test_large_hash_is_restored_although_its_first_fields_have_expired(tmp_path: Path) -> None:
     fields = [b"%d" % (number * 2654435761) for number in range(30_000)]
     with testing.LocalNode() as node:

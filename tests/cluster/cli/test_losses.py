@@ -206,9 +206,9 @@ def test_node_keeps_its_keys_if_the_limit_falls_during_a_restore(monkeypatch: py
 
     def write_under_a_lower_limit(
         snapshot: restore.Snapshot, layout: restore.Layout, *args: object, replace: bool
-    ) -> None:
+    ) -> int:
         layout.primaries[0].connection.call("CATALOG", "SET", "maxmemory", "10mb")
-        write(snapshot, layout, *args, replace=replace)
+        return write(snapshot, layout, *args, replace=replace)
 
     monkeypatch.setattr(restore, "_write", write_under_a_lower_limit)
     assert "memory" in fail("restore", "saved")
