@@ -45,7 +45,7 @@ class KeyWriter:
     def __init__(self, primary: Member, connection: AdminConnection, *, replace: bool) -> None:
         self.expired_keys = 0
         self._connection = connection
-        self._clock_offset_s = _read_time_s(connection) - time.monotonic()
+        self._clock_offset_s = _read_time_s(primary, connection) - time.monotonic()
         self._replace = replace
         self._selected = 0
         self._unanswered: list[list[bytes]] = []
@@ -147,8 +147,10 @@ class KeyWriter:
             raise lost
         if renamed == 0:
             raise self._describe_existing_key()
-        if isinstance(renamed, ResponseError) and renamed.message != "ERR no such key":
-            raise NodeRefused(self._connection.address, "RENAME", renamed.message)
+        if isinstance(renamed, ResponseError):
+            if renamed.message != "ERR no such key":
+                raise NodeRefused(self._connection.address, "RENAME", renamed.message)
+            self.expired_keys += 1
 
     def _transact(self, commands: list[list[bytes]]) -> list[object]:
         """Run commands in a transaction and return their replies. Raise NodeRefused if it is rejected."""
@@ -166,10 +168,12 @@ class KeyWriter:
         )
 
 
-def _read_time_s(connection: AdminConnection) -> float:
-    """Return the node's Unix time, or ours if the user may not ask."""
+def _read_time_s(primary: Member, connection: AdminConnection) -> float:
+    """Return the node's Unix time, or an earlier one. Our own clock may be ahead, and would drop live keys."""
     [reply] = connection.pipeline([("TIME",)], CALL_TIMEOUT_MS)
-    return time.time() if isinstance(reply, ResponseError) else int(reply[0]) + int(reply[1]) / 1e6
+    if isinstance(reply, ResponseError):  # The user may lack the permission.
+        return int(primary.info.get("server_time_usec", 0)) / 1e6
+    return int(reply[0]) + int(reply[1]) / 1e6
 
 
 def _has_expired(entry: Entry, now_ms: float, *, is_whole: bool) -> bool:

@@ -2,10 +2,12 @@
 
 import itertools
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial, reduce
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from pyredis_cluster import testing
@@ -323,7 +325,20 @@ def test_expired_value_does_not_delete_a_renewed_key(tmp_path: Path, is_cluster:
             node.call("SET", name, "renewed")
         renewed = node.call("DEBUG", "DIGEST")
         [warning] = restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
-        assert (node.call("DEBUG", "DIGEST"), "had expired" in warning) == (renewed, True)
+        assert (node.call("DEBUG", "DIGEST"), "7 keys that had expired" in warning) == (renewed, True)
+
+
+@pytest.mark.system
+def test_our_own_clock_expires_no_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with testing.LocalNode() as node:
+        seeds = [Address("127.0.0.1", node.port)]
+        node.call("SET", "key", "saved", "EX", 10_000)
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+        node.call("FLUSHALL")
+        node.call("ACL", "SETUSER", "default", "-time")
+        monkeypatch.setattr("pyredis_cluster.backup.writer.time", Mock(wraps=time, time=lambda: time.time() + 20_000))
+        assert restore(seeds, ACCESS, tmp_path / "backup", replace=False, on_progress=on_progress) == []
+        assert node.call("GET", "key") == b"saved"
 
 
 @pytest.mark.system
