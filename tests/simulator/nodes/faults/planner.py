@@ -67,6 +67,7 @@ def choose_spec(run: Injection) -> ClusterSpec:
     """Choose any number of shards and replicas that the nodes allow."""
     settings = run.world.settings
     replicas = run.rng.randint(max(min(1, settings.replicas), settings.min_sync_replicas), 2)
+    replicas = min(replicas, len(run.world.data_nodes) - 1)  # A node may have left.
     shards = run.rng.randint(1, len(run.world.data_nodes) // (1 + replicas))
     run.hit(detail=f"{shards}x{1 + replicas}")
     return _describe(run.world, shards, replicas)
