@@ -145,7 +145,7 @@ class FullSync(Handler):
 
     def _child_ended(self, ok: bool) -> None:
         self._child_ok = ok
-        if not ok:
+        if not ok or not self.links:  # A child that has already exited succeeds even after `forget` has killed it.
             self._finish(False)
         elif self._at_end:
             self._finish(True)

@@ -332,6 +332,26 @@ def test_full_sync_ends_if_its_replica_leaves_after_the_child(world: World) -> N
     assert primary.data.persistence.changes == 0
 
 
+@simulated(topology="standalone")
+def test_full_sync_ends_if_its_replica_leaves_as_the_child_exits(world: World) -> None:
+    primary, _ = world.nodes
+    replication = primary.data.replication.primary
+    primary.data.persistence.kill_child = lambda: None  # The signal comes too late.
+
+    def drop_congested_replica() -> None:
+        if (sync := replication.full_sync) and sync.links:
+            sync._watch(False)
+            sync.links[0].close("dropped")
+
+    primary.data.reactor.before_send.append(drop_congested_replica)
+    with primary.connect() as stalled:
+        stalled.call("REPLCONF", "capa", "eof")
+        stalled.begin([("PSYNC", "?", -1)])
+        assert world.timeline.wait_for_line("last replica dropped", 1)
+    world.scheduler.sleep(1)
+    assert replication.full_sync is None
+
+
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_source_deletes_an_expired_key_before_it_answers_ask(world: World) -> None:
     """Otherwise the key returns on a node whose clock is behind, and hides the target's value."""
