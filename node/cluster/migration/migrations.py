@@ -290,7 +290,7 @@ class Migrations:
             outgoing.wake()
 
     def fail_overridden_handoffs(self) -> None:
-        """Fail all handoffs in progress, because this node has taken an epoch above their reserved ones."""
+        """Fail the undecided handoffs, because this node has taken an epoch above their reserved ones."""
         for outgoing in [*self._outgoing.values()]:
             outgoing.fail_overridden_handoffs()
 

@@ -511,8 +511,8 @@ class OutgoingMigration:
             self._task = self._reactor.start_task(self, partial(self._take_back, reason))
 
     def fail_overridden_handoffs(self) -> None:
-        """Fail the handoff, because this node's new epoch overrides the target's claim."""
-        if self.job.state is JobState.HANDOFF:
+        """Fail the handoff, because this node's new epoch overrides the target's claim unless that has arrived."""
+        if self.job.state is JobState.HANDOFF and not self._is_claimed():
             self._end(JobState.FAILED, "another migration failed during its handoff, which cancels this one too")
 
     def _end(self, state: JobState, reason: str = "") -> None:

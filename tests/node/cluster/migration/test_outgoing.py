@@ -189,6 +189,20 @@ def test_taking_slots_back_fails_the_other_handoffs(world: World) -> None:
 
 
 @on_cluster()
+def test_taking_slots_back_spares_a_handoff_whose_claim_has_arrived(world: World) -> None:
+    target, source = world.nodes
+    source.data.cron.remove(source.data.migrations.cron)  # It would notice the claim first.
+    failing, claimed = Proxy(world, SLOT + 1), Proxy(world)
+    failing.forward_until()
+    [claim] = claimed.to_target.send(claimed.forward_until())
+    wait_for(world, lambda: not is_owner(source))
+    failing.close()
+    wait_for(world, lambda: failing.job.state is JobState.FAILED)
+    claimed.answer(claim)
+    assert claimed.job.state is JobState.SUCCESS and is_owner(target) and not is_paused(source)
+
+
+@on_cluster()
 def test_job_times_out_without_an_epoch(world: World) -> None:
     outgoing.VOTES_TIMEOUT_MS = 500
     proxy = Proxy(world)
