@@ -20,6 +20,7 @@ from .ownership.key_migration import ANY_SLOT
 SETSLOT_ON_REPLICA = "SETSLOT only with masters"
 """The tools recognize this error of Redis by its words."""
 
+_NO_EPOCH = "A majority has not granted this node an epoch for the slots, try again later"
 _KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
 
@@ -326,10 +327,10 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
     core.durability.establish()
 
 
-def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float, *, may_wait: bool) -> None:
-    """Take a new epoch by vote before claiming unassigned slots, in sync mode or after a removal.
+def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float, *, may_wait: bool) -> bool:
+    """Take a new epoch by vote before claiming unassigned slots, in sync mode or after a removal, and return True.
 
-    Otherwise slots are claimed under the current epoch, as in Redis.
+    Otherwise return False. The slots are then claimed under the current epoch, as in Redis.
 
     Raises:
         AnswerPending: Until a majority has voted.
@@ -339,14 +340,15 @@ def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float
     core.advance(now_ms)
     is_needed = (core.durability.is_sync or core.removals.entries) and len(core.nodes) > 1
     if not is_needed or not core.myself.is_primary or any(core.slot_map.owners[slot] for slot in slots):
-        return
+        return False
     if not may_wait:  # redis-cli claims slots in a transaction, and follows that with BUMPEPOCH.
         _require_async(core, "Inside MULTI, a claim cannot wait for a majority")
-        return
+        return False
     _require_data_node(core)
     _require_current_role(core)
     if core.handoff.is_in_progress() or not core.config_epoch.renew_epoch():
-        raise AnswerPending("A majority has not granted this node an epoch for the slots, try again later")
+        raise AnswerPending(_NO_EPOCH)
+    return True
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
@@ -432,7 +434,11 @@ def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> No
             continue
         count = core.key_migration.count_keys_at(node, slot)
         if count is None:
-            raise AnswerPending(f"Node {node.id} has not confirmed that hash slot {slot} is empty, try again later")
+            # This check is repeated while the claim waits for its vote.
+            raise AnswerPending(
+                f"Node {node.id} has not confirmed that hash slot {slot} is empty, or a majority has not granted an "
+                "epoch for it, try again later"
+            )
         if count.is_moving_elsewhere:
             raise ClusterError(f"Can't take hashslot {slot} while node {node.id} is migrating it to another node")
         if keys := count.keys:
@@ -442,11 +448,16 @@ def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> No
             )
 
 
-def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_ms: float) -> None:
+def set_slot_node(
+    core: ClusterCore, slot: int, node_id: str, *, keys: int, now_ms: float, may_wait: bool = True
+) -> None:
     """Assign a slot (CLUSTER SETSLOT NODE). `keys` is the number of local keys in it.
 
     The new owner claims the slot under a new epoch. Any other node keeps the assignment as a hint until that claim
     arrives.
+
+    Raises:
+        AnswerPending: Until a majority has granted the new owner's epoch, if that needs a vote.
     """
     core.advance(now_ms)
     require_primary(core)
@@ -459,7 +470,7 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
             f"Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
         )
     if node is core.myself:
-        _take_slot(core, slot, keys)
+        _take_slot(core, slot, keys=keys, may_wait=may_wait)
         return
     core.key_migration.imported.pop(slot, None)
     core.slot_map.hint(1 << slot, node, now_ms)
@@ -472,17 +483,18 @@ def set_slot_node(core: ClusterCore, slot: int, node_id: str, *, keys: int, now_
         core.roles.on_slots_changed(0, node)
 
 
-def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
+def _take_slot(core: ClusterCore, slot: int, *, keys: int, may_wait: bool) -> None:
     slot_map = core.slot_map
-    if slot in slot_map.importing or slot_map.owners[slot] not in (None, core.myself):
+    is_import = slot in slot_map.importing or slot_map.owners[slot] not in (None, core.myself)
+    if is_import:
         _require_async(core, "Another node may have keys of this slot")
         _require_no_handoff_or_election(core)
-        if not core.config_epoch.bump_without_consensus() and keys:
-            # Under the same epoch, a replica without these keys could be elected, and would erase their only copy.
-            _require_epoch_known(core)
-            core.config_epoch.raise_epoch(core.view.max_epoch() + 1)
-        core.key_migration.last_probe_before_claim = core.detector.last_probe
-        core.detector.probe_voters()
+    has_new_epoch = outrank_unseen_claims(core, [slot], core.now_ms, may_wait=may_wait)
+    # Under the same epoch, a replica without the slot's keys could be elected, and would erase their only copy.
+    if is_import and not has_new_epoch and (keys or not core.config_epoch.is_highest()):
+        if not (epoch := core.config_epoch.request_claim_epoch(1 << slot)):
+            raise AnswerPending(_NO_EPOCH)
+        core.config_epoch.raise_epoch(epoch)
     if slot in slot_map.importing:
         core.key_migration.imported[slot] = slot_map.importing.pop(slot)
     if not keys or not slot_map.owned[slot]:
@@ -490,18 +502,6 @@ def _take_slot(core: ClusterCore, slot: int, keys: int) -> None:
     slot_map.assign(1 << slot, core.myself)
     core.change_self(slots=core.myself.record.slots | 1 << slot)
     core.outbox.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
-
-
-def _require_epoch_known(core: ClusterCore) -> None:
-    """Raise AnswerPending until a majority has heard of this node's last claim.
-
-    Elections skip only one epoch. A primary that took two in a minority would override its successor.
-    """
-    voters, probe = core.view.voters(), core.key_migration.last_probe_before_claim
-    unaware = [node for node in voters if node is not core.myself and node.answered <= probe]
-    if len(voters) - len(unaware) < core.view.majority():
-        core.detector.probe_some([node for node in unaware if not node.failed])
-        raise AnswerPending("A majority of the cluster has not heard of this node's previous slot yet. Try again")
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:

@@ -120,7 +120,7 @@ class Health:
             reason = "no quorum"
         elif (self._myself.is_primary or self._myself.record.catalog.version) and not self.confirmed:
             reason = "not confirmed by a majority yet"
-        self.may_be_replaced = bool(reason) and self._myself.is_primary and self._has_other_copies()
+        self.may_be_replaced = bool(reason) and self._myself.is_primary and self._view.has_other_copies()
         if self._was_away:
             self._compare_catalogs(has_caught_up=has_caught_up)
         reason = reason or ("catching up with the catalog" if self.is_catching_up else self._coverage_failure())
@@ -130,11 +130,6 @@ class Health:
             self.ok = ok
             self._outbox.log("notice" if ok else "warning", f"Cluster state changed: {'ok' if ok else 'fail'}")
             self._outbox.emit(StateChanged(ok))
-
-    def _has_other_copies(self) -> bool:
-        """Just after a failover, the other nodes of the shard are not known as this node's replicas yet."""
-        index = self._view.member_index
-        return len(index.shard(self._myself.record.shard_id)) > 1 or bool(index.replicas_of(self._myself.id))
 
     def _compare_catalogs(self, *, has_caught_up: bool) -> None:
         # The majority that confirms this node includes a member that has saved every acknowledged change,

@@ -35,6 +35,11 @@ class ClusterView:
         """Return the highest known epoch."""
         return max(self.current_epoch, *(node.config_epoch for node in self.nodes.values()))
 
+    def has_other_copies(self) -> bool:
+        """Return whether this primary's shard has another member, which could replace the primary."""
+        index = self.member_index  # Just after a failover, the shard's other nodes are not known as replicas yet.
+        return len(index.shard(self.myself.record.shard_id)) > 1 or bool(index.replicas_of(self.myself.id))
+
     def is_large(self) -> bool:
         """Return whether there are too many members for each to probe all the others at once."""
         return len(self.nodes) > SMALL_CLUSTER_MAX

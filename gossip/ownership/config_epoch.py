@@ -43,9 +43,13 @@ class ConfigEpoch:
             for node in self._view.nodes.values()
         )
 
+    def is_highest(self) -> bool:
+        """Return whether this node's config epoch is the highest epoch that it knows of."""
+        return 0 < self._myself.config_epoch == self._view.max_epoch()
+
     def bump_without_consensus(self) -> bool:
         """Take the highest config epoch without a vote, or return False if this node already has it."""
-        if self._myself.config_epoch and self._myself.config_epoch == self._view.max_epoch():
+        if self.is_highest():
             return False
         self.raise_epoch(self._view.max_epoch() + 1)
         return True
@@ -56,6 +60,19 @@ class ConfigEpoch:
         if epoch:
             self.raise_epoch(epoch)
         return epoch != 0
+
+    def request_claim_epoch(self, slots: int) -> int:
+        """Return a new epoch that beats all claims on `slots`, or 0 if there is none yet. Repeat the call then.
+
+        Only a primary that no node could replace takes the epoch without a vote.
+        """
+        if not self._view.has_other_copies():
+            return self._view.max_epoch() + 1
+        # 1. B replaces A, and acknowledges writes. 2. A hears of the election's epoch, but not of its winner.
+        # 3. A takes the next epoch, which would undo B's writes to all of the shard's slots.
+        epoch = self._reservation.request_epoch(self._myself)
+        claimants = (node for node in self._view.nodes.values() if node.record.slots & slots)
+        return epoch if all(node.config_epoch < epoch for node in claimants) else 0
 
     def raise_epoch(self, epoch: int, claimed: int = 0) -> None:
         """Announce this primary's slots, plus the `claimed` ones, under a new config epoch.

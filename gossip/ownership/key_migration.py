@@ -1,6 +1,6 @@
 """Keep a migration with CLUSTER SETSLOT and MIGRATE from losing keys at its end, or when either side fails over.
 
-The operator's tool moves the keys, and the target then claims the slot without a vote. Whichever side loses the slot
+The operator's tool moves the keys, and the target then claims the slot under a new epoch. Whichever side loses the slot
 deletes the keys that it has left, unless it marks the slot as importing. So the target claims it only once the source
 has none, and keeps claiming it until the source has released it.
 """
@@ -14,6 +14,7 @@ from ..model.effects import KeysCounted, SlotMapChanged
 from ..model.interfaces import LocalReplication, OpenSlot, Rng
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
+from ..model.slot_map import drop_moves
 from ..model.slots import SLOT_COUNT
 from ..model.view import ClusterView
 from ..state.clock import Clock
@@ -66,8 +67,6 @@ class KeyMigration:
         self._config_epoch = config_epoch
         self._myself = view.myself
         self._slot_map = view.slot_map
-        self.last_probe_before_claim = -1
-        """A member that answers a later probe knows the epoch of this node's last CLUSTER SETSLOT NODE."""
         self.imported: dict[int, ClusterNode] = {}
         self._queries: dict[tuple[ClusterNode, int], _Query] = {}
         self._unresolved: dict[int, OpenSlot] = {}
@@ -155,10 +154,10 @@ class KeyMigration:
             return
         predecessors = [node for node in shard if node.is_primary and node.promotion_epoch < myself.promotion_epoch]
         slots = [slot for slot in slot_map.importing if slot in self.imported or slot_map.owners[slot] in predecessors]
-        for slot in slots:
-            del slot_map.importing[slot]
-        if slots:
-            self._config_epoch.raise_epoch(self._view.max_epoch() + 1, slot_set.mask_of(slots))
+        claimed = slot_set.mask_of(slots)
+        if claimed and (epoch := self._config_epoch.request_claim_epoch(claimed)):
+            drop_moves(slot_map.importing, claimed)
+            self._config_epoch.raise_epoch(epoch, claimed)
 
     def _forget_released(self) -> None:
         for slot, source in [*self.imported.items()]:

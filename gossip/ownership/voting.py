@@ -32,7 +32,7 @@ from .slot_handoff import SlotHandoff
 from .successor_votes import SuccessorVotes
 
 EPOCH_STEP = 2
-"""Elections skip one epoch, which an unreachable node may have taken without a vote (TAKEOVER, SETSLOT, BUMPEPOCH)."""
+"""Elections skip one epoch, which an unreachable node may have taken without a vote (TAKEOVER, BUMPEPOCH)."""
 VOTE_HOLD_MS = 400
 """How long after voting for a replica a node rejects that replica's siblings, unless the replica gives up."""
 VOTES_MAX = 4096
@@ -214,7 +214,9 @@ class Voter:
         target = self._view.nodes.get(raw.hex())
         if target is None or not self.can_vote():
             return
-        agreed = slots_digest(sender.owned) == claim
+        # CLUSTER SETSLOT NODE may have reached this node before the sender, which needs the epoch for that slot.
+        recorded = self._view.slot_map.owned_without_hints(self._view.nodes.values())[sender]
+        agreed = claim in map(slots_digest, (sender.owned, recorded))
         if self.voted_for(epoch) == sender.id or (agreed and self.reserve(epoch, sender, target)):
             self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,))
         else:

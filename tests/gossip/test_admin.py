@@ -1,6 +1,7 @@
 """The CLUSTER admin commands follow Redis's rules and error messages."""
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 from pyredis_cluster.gossip import admin
@@ -15,7 +16,7 @@ from pyredis_cluster.gossip.model.effects import (
     Send,
     SlotsLost,
 )
-from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
+from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, StaleEpoch
 from pyredis_cluster.gossip.model.member import NO_CATALOG, WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
 from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, UNBOUND_HINT_MAX_MS
@@ -287,16 +288,33 @@ def test_the_importing_node_claims_a_slot_under_a_new_epoch() -> None:
     assert not bench.core.slot_map.importing
 
 
-def test_each_slot_with_keys_gets_an_epoch_once_a_majority_knows_the_last() -> None:
+def test_primary_with_a_replica_needs_a_vote_for_each_slot_with_keys() -> None:
+    bench = three()
+    core = bench.core
+    core.merge(record(4, primary_id=A, shard_id=A))
+    for epoch, slot in enumerate((151, 152), start=3):
+        admin.set_slot_importing(core, slot, B)
+        for number in (2, 3):
+            with pytest.raises(ClusterError, match="majority"):
+                admin.set_slot_node(core, slot, A, keys=1, now_ms=NOW)
+            assert slot in core.slot_map.importing
+            bench.receive(number, Kind.AUTH_ACK, epoch)
+        admin.set_slot_node(core, slot, A, keys=1, now_ms=NOW)
+        assert core.myself.config_epoch == epoch
+    admin.set_slot_node(core, 153, A, keys=0, now_ms=NOW)
+    assert core.myself.config_epoch == 4 and core.slot_map.owners[153] is core.myself
+
+
+def test_primary_with_a_replica_needs_a_vote_to_repeat_its_claim() -> None:
     bench = imported()
-    for epoch, slot in enumerate((151, 152), start=4):
-        admin.set_slot_importing(bench.core, slot, B)
-        with pytest.raises(ClusterError, match="majority"):
-            admin.set_slot_node(bench.core, slot, A, keys=1, now_ms=NOW)
-        assert slot in bench.core.slot_map.importing
-        bench.hear_from(2)
-        admin.set_slot_node(bench.core, slot, A, keys=1, now_ms=NOW)
-        assert bench.core.myself.config_epoch == epoch
+    core = bench.core
+    core.merge(record(4, primary_id=A, shard_id=A))
+    core.merge(SOURCE_WITH_NEW_EPOCH)
+    assert core.slot_map.importing == {150: core.nodes[B]}
+    for number in (2, 3):
+        bench.receive(number, Kind.AUTH_ACK, core.current_epoch)
+    core.tick(NOW)
+    assert core.slot_map.owners[150] is core.myself and not core.slot_map.importing
 
 
 def imported() -> Bench:
@@ -537,7 +555,8 @@ def test_primary_that_may_have_been_replaced_changes_no_slots(operation: Operati
         operation(bench.core)
     for number in (2, 3):
         bench.hear_from(number)
-    operation(bench.core)
+    with suppress(AnswerPending):
+        operation(bench.core)
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])

@@ -1,10 +1,14 @@
 """Moving a slot with CLUSTER SETSLOT and MIGRATE, in situations that random seeds do not create."""
 
 import signal
+from contextlib import suppress
 
 import pytest
+from pyredis_cluster.errors import NodeRefused
+from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from tests.simulator.nodes.datagrams import between, drop_kinds, drop_rumors
 from tests.simulator.nodes.script import settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
@@ -170,3 +174,33 @@ def test_target_saves_again_if_a_flush_cancels_its_snapshot(world: World) -> Non
     world.operator.spawn("flush", flush)
     close_slot(source, target)
     assert any("Background saving error" in line for line in world.timeline.lines)
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_replaced_target_does_not_override_its_successor(world: World) -> None:
+    source, target, _, successor = world.nodes
+    target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
+    with (
+        world.network.filter_datagrams(between(world.nodes, [target], drop_rumors)),
+        world.stall_exchanges([target], world.nodes),
+    ):
+        with world.network.filter_datagrams(between(world.nodes, [target], drop_kinds([Kind.AUTH_REQUEST]))):
+            successor.call("CLUSTER", "FAILOVER", "FORCE")
+            wait_for(world, lambda: not successor.data.state.is_replica)
+        successor.call("SET", "a", "acknowledged")
+        with suppress(NodeRefused):  # The source's answer tells the target of the election's epoch, but not who won.
+            target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id, timeout_ms=10_000)
+    wait_for(world, lambda: target.data.state.is_replica or successor.data.state.is_replica)
+    assert successor.call("GET", "a") == b"acknowledged"
+
+
+@simulated(topology="cluster", shards=3, replicas=1)
+def test_target_takes_a_slot_although_the_other_primaries_were_told_first(world: World) -> None:
+    source, target, bystander, *replicas = world.nodes
+    for replica in replicas[::2]:
+        replica.process.terminate(signal.SIGKILL)
+    wait_for(world, lambda: len(target.core.failed) == 2)
+    move_key(source, target)
+    for node in (bystander, source, target):
+        node.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id)
+    assert target.call("GET", "b") == b"moved"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pyredis_cluster.gossip import admin
 from pyredis_cluster.gossip.model import slot_set
-from pyredis_cluster.gossip.model.errors import ClusterError
+from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError
 from pyredis_cluster.gossip.model.position import UNHEALTHY
 from pyredis_cluster.gossip.recovery.rule import Copy, choose
 
@@ -243,8 +243,9 @@ class Operator:
         for node, core in still_listing:
             gone = core.nodes[node_id]
             if core.myself.serves_slots and core.myself.record.shard_id == gone.record.shard_id:
-                for slot in slot_set.slots_of(gone.owned):
-                    admin.set_slot_node(core, slot, node.id, keys=0, now_ms=node.clock())
+                with suppress(AnswerPending):
+                    for slot in slot_set.slots_of(gone.owned):
+                        admin.set_slot_node(core, slot, node.id, keys=0, now_ms=node.clock())
                 node.apply()
                 return
 

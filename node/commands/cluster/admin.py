@@ -386,8 +386,8 @@ def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> N
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
             raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
         admin.require_all_keys_imported(core, slot, now_ms)
-        admin.outrank_unseen_claims(core, [slot], now_ms, may_wait=client.may_block)
-    admin.set_slot_node(core, slot, node_id, keys=server.keyspace.count_in_slot(slot), now_ms=now_ms)
+    keys = server.keyspace.count_in_slot(slot)
+    admin.set_slot_node(core, slot, node_id, keys=keys, now_ms=now_ms, may_wait=client.may_block)
 
 
 @node_command("cluster|keyslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
