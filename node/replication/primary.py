@@ -368,8 +368,11 @@ class PrimarySide:
 
     def _list_online(self) -> list[ReplicaLink]:
         """Return the links that count as copies. A node that its cluster has removed can no longer take over."""
-        shard, online = self._replication.hooks.shard, [link for link in self.links.values() if link.in_sync]
-        return [link for link in online if not link.node_id or shard.is_member(link.node_id)] if shard else online
+        return [link for link in self.links.values() if link.in_sync and not self._is_removed(link)]
+
+    def _is_removed(self, link: ReplicaLink) -> bool:
+        shard = self._replication.hooks.shard
+        return bool(shard and link.node_id and not shard.is_member(link.node_id))
 
     def count_acknowledged(self, offset: int) -> int:
         """Return how many online replicas have acknowledged `offset`."""
@@ -424,6 +427,9 @@ class PrimarySide:
         config = self._config
         now_ms = self._clock.monotonic_ms
         self._drop_silent(now_ms, config.repl_timeout * 1000)
+        # A removed node gets no changes of users any more, so it would show new writes to revoked logins.
+        for link in [*filter(self._is_removed, self.links.values())]:
+            link.close("the cluster has removed the replica")
         if not self.links:
             self._last_ping_ms = now_ms
         elif now_ms - self._last_ping_ms >= config.repl_ping_replica_period * 1000:

@@ -154,13 +154,16 @@ def test_replica_rejoins_after_a_full_sync_while_its_old_link_is_open(world: Wor
 
 @pytest.mark.exhaustive
 @simulated(topology="cluster", replicas=2, persistence="always")
-def test_wait_does_not_count_a_removed_node_that_still_replicates(world: World) -> None:
+def test_removed_node_neither_counts_for_wait_nor_keeps_replicating(world: World) -> None:
     primary, _, removed = world.data_nodes
     with primary.connect() as connection:
         assert connection.pipeline([["SET", "k", "v"], ["WAIT", 2, 0], ["WAITAOF", 0, 2, 0]]) == [b"OK", 2, [1, 2]]
         primary.call("CLUSTER", "FORGET", removed.core.myself.id)
         assert connection.pipeline([["WAIT", 2, 50], ["WAITAOF", 0, 2, 50]]) == [1, [1, 1]]
-    assert len(primary.data.replication.primary.links) == 2
+    world.scheduler.sleep(0.2)
+    primary.call("SET", "later", "secret")
+    world.scheduler.sleep(3)
+    assert removed.call("DBSIZE") == 1
 
 
 @pytest.mark.exhaustive

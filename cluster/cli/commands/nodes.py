@@ -168,6 +168,8 @@ def del_node_command(
             will_stop = launched is not None and not keep_process
             address = forget_node(topology, node_id, allowed=allowed, will_stop=will_stop)
             operator.console.print(f"{address or node_id} was removed from the cluster")
+            if not will_stop and (absent := topology.unreachable.get(node_id)):
+                operator.console.print(f"It was not reset, and keeps its keys and passwords. {absent}", soft_wrap=True)
             remaining = [view for view in topology.views.values() if view.node_id != node_id]
             launched = launched or _find_leftover(target, str(address or node_id), remaining)
         else:
