@@ -171,6 +171,11 @@ class Tls:
     def is_enabled(self) -> bool:
         return bool(self._config.tls_port or self._config.tls_replication or self._config.tls_cluster)
 
+    @property
+    def has_expired(self) -> bool:
+        """Whether a loaded certificate has expired."""
+        return self.is_enabled and any(each <= self._clock.real_unix_ms for each in self._expiries_ms.values())
+
     def _configure(self) -> None:
         if self.is_enabled and (error := self._load()):
             log.warning("Unable to update TLS configuration: %s", error)

@@ -25,6 +25,8 @@ def find_unreadiness(server: Server) -> str | None:
     """Return why the node is not ready, or None if it is. O(members)."""
     if server.state.is_shutting_down:
         return "shutting down"
+    if server.tls.has_expired:
+        return "its TLS certificate has expired"
     for check, reason in _REJECTIONS.items():
         if server.context.admission.has(check):
             return reason

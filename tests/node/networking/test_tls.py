@@ -17,6 +17,7 @@ from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.networking import handshakes, low_priority
 from pyredis_cluster.node.networking.reactor import EVENTS_PER_POLL
+from pyredis_cluster.node.server.metrics.readiness import find_unreadiness
 
 from tests.support.processes import wait_until
 
@@ -195,6 +196,15 @@ def test_certificate_expiry_is_logged_in_advance_and_when_it_happens(
         server.tls.cron()
         told.append("within 14 days" in caplog.text or ("has expired" in caplog.text and "expired"))
     assert told == [False, False, True, False, "expired", False]
+
+
+def test_node_is_not_ready_once_its_certificate_has_expired(make_node: Any, certificates: Any) -> None:
+    short = certificates.authority.issue("short", valid=timedelta(days=1))
+    server = in_process(make_node, certificates, tls_cert_file=str(short.certificate), tls_key_file=str(short.key))
+    server.clock.unix_ms = int(time.time() * 1000)
+    assert find_unreadiness(server) is None
+    server.clock.unix_ms += 2 * 86_400_000
+    assert find_unreadiness(server) == "its TLS certificate has expired"
 
 
 def test_stalled_handshake_times_out(make_node: Any, certificates: Any, caplog: pytest.LogCaptureFixture) -> None:
