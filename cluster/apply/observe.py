@@ -121,7 +121,8 @@ class Observation(Closeable):
             if node and not view.failed and (node.has_quorum or not node.myself.is_voter):
                 self.topology.members[node_id] = node
             else:
-                reason = "it is not in touch with a majority" if node else "it does not answer"
+                error = view.address and self._errors.get(view.address)
+                reason = "it is not in touch with a majority" if node else error or "it does not answer"
                 self.topology.unreachable[node_id] = UnreachableNode(view, reason)
 
     def _ignore_former_primaries(self) -> None:

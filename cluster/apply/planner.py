@@ -66,7 +66,9 @@ def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
         yield from _protect_majority(state, len(joining))
         yield Join(joining)
     layout = _lay_out(spec, state)
-    transfers = [*_list_transfers(layout)]
+    # A replica that the cluster has not declared failed may work, and be unreachable only for this process.
+    in_doubt = {node.primary_id for node in state.nodes if node.is_listed and not (node.is_up or node.is_failed)}
+    transfers = [(node, primary) for node, primary in _list_transfers(layout) if primary.id not in in_doubt]
     if free := [(node, primary) for node, primary in transfers if not _holds_copy(state, node)]:
         yield Replicate(tuple(free))
     yield from (Replicate((pair,)) for pair in transfers if _can_spare(state, pair[0], spec.replicas))

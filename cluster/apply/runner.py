@@ -2,7 +2,7 @@
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
@@ -45,17 +45,17 @@ class Backoff:
     """Doubles the pause before a step each time that it is needed again, because it has failed or was undone."""
 
     def __init__(self) -> None:
-        self._steps: dict[Step, tuple[float, float]] = {}
+        self._steps: dict[Hashable, tuple[float, float]] = {}
         """When each recent step may run again, and the pause after that."""
 
-    def try_start(self, step: Step, now_s: float) -> bool:
+    def try_start(self, step: Hashable, now_s: float) -> bool:
         self._steps = {each: times for each, times in self._steps.items() if now_s < times[0] + BACKOFF_MAX_S}
         due_s, pause_s = self._steps.get(step, (now_s, BACKOFF_FIRST_S))
         if now_s >= due_s:
             self._steps[step] = now_s + pause_s, min(2 * pause_s, BACKOFF_MAX_S)
         return now_s >= due_s
 
-    def on_failed(self, step: Step, now_s: float) -> None:
+    def on_failed(self, step: Hashable, now_s: float) -> None:
         _, pause_s = self._steps[step]
         self._steps[step] = now_s + min(pause_s / 2, RETRY_MAX_S), pause_s
 
@@ -123,7 +123,8 @@ class _Worker(ABC):
         # The plan's check is not enough. 1. A file adds X, which is down. 2. X starts, and saves nothing.
         require_allowed(step.list_losses(cluster, cluster.state, {}), self._allowed)
         lines = (step.first_part() if isinstance(step, MoveSlots) else step).describe()
-        if not self._backoff.try_start(step, time.monotonic()):
+        key = step if isinstance(step, MoveSlots) else tuple(lines)  # A node gets a new ID each time that it is reset.
+        if not self._backoff.try_start(key, time.monotonic()):
             return self._failure or f"pausing before the next attempt to {lines[-1]}"
         self._failure = ""
         for line in lines:
@@ -132,7 +133,7 @@ class _Worker(ABC):
             step.run(cluster)
         except OperatorError as error:
             self._failure = str(error)
-            self._backoff.on_failed(step, time.monotonic())
+            self._backoff.on_failed(key, time.monotonic())
             raise
         return ""
 

@@ -136,6 +136,29 @@ def test_spare_replaces_a_node_that_stays_down_but_not_one_that_restarts(world: 
     assert sorted(map(len, world.list_shards())) == [1, 1, 2, 2]
 
 
+@in_cluster
+def test_replica_that_only_the_watcher_cannot_reach_is_not_replaced(world: World) -> None:
+    start_runner(world, file_of(world.nodes, 2)).converge()
+    node, before = world.list_replicas()[0], count_steps(world, "make")
+    with world.network.block_ports([(world.operator.machine, node.client_endpoint)]):
+        with watching(world, world.nodes) as statuses:
+            world.scheduler.sleep(60)
+        assert str(node.address) in statuses[-1]
+    assert count_steps(world, "make") == before
+
+
+@simulated(topology="cluster", shards=1, replicas=1)
+def test_reset_that_is_always_repeated_makes_the_repair_rare(world: World) -> None:
+    start_runner(world, file_of(world.nodes, 1)).converge()
+    with watching(world, world.nodes):
+        for _ in range(100):
+            world.scheduler.sleep(1)
+            for node in world.list_replicas():
+                world.list_primaries()[0].call("CLUSTER", "FORGET", node.core.myself.id)
+                node.call("CLUSTER", "RESET", "HARD")
+    assert 3 <= count_steps(world, "make") <= 8
+
+
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
     start_runner(world, file_of(world.nodes, 2)).converge()
