@@ -24,6 +24,7 @@ from ..local.locate import find_cluster
 from ..local.target import Target
 
 CANCELLED = "cancelled: nothing was changed"
+_TLS_URL_OPTIONS = {"ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs"}
 _READABLE = click.Path(exists=True, dir_okay=False)
 
 
@@ -62,6 +63,10 @@ def endpoint_value(text: str) -> Endpoint:
     except ValueError:
         # The URL may contain a password, and so may the error.
         raise click.BadParameter("expected a URL of the form redis[s]://[USER:PASSWORD@]HOST:PORT[/DB]") from None
+    if unsupported := sorted(options.keys() - {"username", "password", "db", "ssl", *_TLS_URL_OPTIONS}):
+        raise click.BadParameter(f"the URL option {unsupported[0]} is not supported here")
+    if not options.get("ssl") and (unused := sorted(options.keys() & _TLS_URL_OPTIONS)):
+        raise click.BadParameter(f"{unused[0]} has no effect without TLS: use a rediss:// URL")
     cacert, cert, key = (options.get(f"ssl_{name}") for name in ("ca_certs", "certfile", "keyfile"))
     files = TlsFiles(cacert, cert, key, options.get("ssl_cert_reqs") == "none") if options.get("ssl") else None
     access = Access(options.get("username", "default"), options.get("password"), tls=files)

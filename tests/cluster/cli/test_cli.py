@@ -75,6 +75,8 @@ def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> N
         (("create", "--gateway-port", "7501"), "the nodes use that port themselves"),
         (("create", "127.0.0.1:7000", "--foreground"), "cannot be combined with HOST:PORT"),
         (("status", "--cluster", "http://127.0.0.1:7000"), "expected a URL of the form redis[s]://"),
+        (("status", "--cluster", "redis://127.0.0.1:7000?ssl_ca_certs=ca.crt"), "use a rediss:// URL"),
+        (("status", "--cluster", "rediss://127.0.0.1:7000?ssl_ca_path=ca"), "ssl_ca_path is not supported"),
         (("create", "--nodes", "0"), "0 is not in the range"),
         (("status", "--watch", "--json", "--cluster", "7000"), "cannot be combined"),
         (("reshard", "--slots", "5"), "Missing option '--to'"),
