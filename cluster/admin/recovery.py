@@ -110,11 +110,23 @@ def describe_irreplaceable(topology: Topology, replica: Member) -> str | None:
 
 
 def describe_outages(topology: Topology) -> Iterator[str]:
-    """Describe each shard that has no leader, with a remedy that keeps its best surviving copy."""
+    """Describe each shard without a reachable leader, with a remedy that keeps its best surviving copy."""
     for primary_id in topology.key_holders:
-        primary = topology.members.get(primary_id)
-        if primary is None or primary.lacks_leadership:
-            yield f"the shard of {topology.name_of(primary_id)} has no leader. {_find_remedy(topology, primary_id)}"
+        primary, name = topology.members.get(primary_id), topology.name_of(primary_id)
+        if _is_reachable_for_replicas_only(topology, primary_id):
+            yield (
+                f"the shard of {name} has no leader that this tool can reach, although its replicas are connected. "
+                "Do not force a failover. Check the tool's network, certificates and login."
+            )
+        elif primary is None or primary.lacks_leadership:
+            yield f"the shard of {name} has no leader. {_find_remedy(topology, primary_id)}"
+
+
+def _is_reachable_for_replicas_only(topology: Topology, primary_id: str) -> bool:
+    absent = topology.unreachable.get(primary_id)
+    if absent is None or absent.view.is_failing:
+        return False
+    return any(replica.link_up and replica.state_ok for replica in topology.replicas_of(primary_id))
 
 
 def _find_remedy(topology: Topology, primary_id: str) -> str:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import islice
 from math import inf
 
 from pyredis_cluster.client.protocol.errors import ResponseError
@@ -337,6 +338,13 @@ class Topology(Closeable):
 
     members: dict[str, Member] = field(default_factory=dict)
     unreachable: dict[str, UnreachableNode] = field(default_factory=dict)
+
+    def describe_unserved_slots(self) -> str:
+        """Return how many slots have no reachable primary, and why, or "" if there are none."""
+        if not (missing := SLOT_COUNT - sum(map(len, self.owned.values()))):
+            return ""
+        owners = (str(each) for each in self.unreachable.values() if each.view.ranges)
+        return ". ".join([f"{missing} slots have no reachable primary", *islice(owners, 1)])
 
     def read_again(self) -> Topology:
         """Return the members' current state, over the same connections. Raise OperatorError if one does not answer."""

@@ -248,9 +248,8 @@ def _start_snapshots(
 
 def _find_obstacle(topology: Topology) -> str:
     """Return why a backup cannot start now, or ""."""
-    missing = SLOT_COUNT - sum(map(len, topology.owned.values()))
-    if missing:
-        return f"{missing} slots have no reachable primary"
+    if problem := topology.describe_unserved_slots():
+        return problem
     for primary in topology.primaries:
         if primary.myself.slot_count and primary.lacks_leadership:
             return f"{primary.address} is not the leader of its shard, so it may lack acknowledged writes"

@@ -34,8 +34,8 @@ class Layout(Closeable):
     """
 
     def __init__(self, topology: Topology, unsharded: frozenset[int]) -> None:
-        if missing := SLOT_COUNT - sum(map(len, topology.owned.values())):
-            raise ClusterUnready(f"{missing} slots have no reachable primary")
+        if problem := topology.describe_unserved_slots():
+            raise ClusterUnready(problem)
         self.topology = topology
         self.unsharded = unsharded
         self.primaries = topology.primaries

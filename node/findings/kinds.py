@@ -25,7 +25,7 @@ class Kind(Enum):
     # fmt: off
     NODE_UNREACHABLE = (
         "problem", "tools", "A node is unreachable",
-        "Start the node, or repair the network.",
+        "Start the node, or correct the error: check the network, the certificates and the login.",
     )
     MAJORITY_LOST = (
         "problem", "cluster", "No majority of the voters responds",

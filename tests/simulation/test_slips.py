@@ -315,6 +315,18 @@ def test_forced_failover_notices_a_link_that_is_cut_silently(world: World, mode:
                 choose_successor(topology, cut_off.core.myself.id, mode)
 
 
+@simulated(topology="cluster", shards=1, replicas=1)
+def test_no_failover_is_suggested_for_a_primary_that_only_the_tool_cannot_reach(world: World) -> None:
+    primary, replica = world.nodes
+    with (
+        world.network.block_ports([(world.operator.machine, primary.client_endpoint)]),
+        read_topology([replica.address], world.access) as topology,
+    ):
+        [remedy] = describe_outages(topology)
+        assert "Check the tool's network" in remedy and "--allow-data-loss" not in remedy
+        assert f"no reachable primary. {primary.address} is unreachable: " in topology.describe_unserved_slots()
+
+
 @pytest.mark.parametrize("mode", ["FORCE", "TAKEOVER"])
 @simulated(topology="cluster", shards=1, replicas=1)
 def test_forcing_the_replica_of_an_unreachable_primary_is_a_loss(world: World, mode: str) -> None:
