@@ -407,7 +407,9 @@ def set_slot_importing(core: ClusterCore, slot: int, node_id: str) -> None:
         raise ClusterError(f"I'm already the owner of hash slot {slot}")
     _require_async(core, _KEY_MIGRATION_RISK)
     _require_current_role(core)
-    core.slot_map.importing[slot] = _move_partner(core, node_id)
+    source = _move_partner(core, node_id)
+    require_voters_for_import(core)  # Otherwise the keys would move, and the slot would then stay open.
+    core.slot_map.importing[slot] = source
     _on_move_changed(core, slot)
 
 
@@ -502,6 +504,17 @@ def _take_slot(core: ClusterCore, slot: int, *, keys: int, may_wait: bool) -> No
     slot_map.assign(1 << slot, core.myself)
     core.change_self(slots=core.myself.record.slots | 1 << slot)
     core.outbox.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
+
+
+def require_voters_for_import(core: ClusterCore) -> None:
+    """Raise AnswerPending if this primary needs a vote to take a slot, and too many voters seem to be down."""
+    voters = core.view.voters()
+    down = [node.id for node in voters if node.failed or node.suspected]
+    if core.view.has_other_copies() and down and len(voters) - len(down) < core.view.majority():
+        raise AnswerPending(
+            f"A master with replicas needs a majority to take a slot, but {len(down)} of the {len(voters)} voters "
+            f"are down. Start or remove them first, such as {down[0]}"
+        )
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:

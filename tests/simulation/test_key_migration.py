@@ -204,3 +204,19 @@ def test_target_takes_a_slot_although_the_other_primaries_were_told_first(world:
     for node in (bystander, source, target):
         node.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id)
     assert target.call("GET", "b") == b"moved"
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_no_slot_is_opened_while_its_claim_would_lack_a_majority(world: World) -> None:
+    source, target, *replicas = world.nodes
+    move_key(source, target)
+    for replica in replicas:
+        replica.process.terminate(signal.SIGKILL)
+    world.scheduler.sleep(1)
+    for step in ((SLOT + 1, "IMPORTING", source.core.myself.id), (SLOT, "NODE", target.core.myself.id)):
+        with pytest.raises(NodeRefused, match="2 of the 4 voters are down"):
+            target.call("CLUSTER", "SETSLOT", *step, timeout_ms=10_000)
+    replicas[0].start()
+    wait_for(world, lambda: replicas[0].is_ready and replicas[0].core.health.confirmed)
+    close_slot(source, target)
+    assert target.call("GET", "b") == b"moved"

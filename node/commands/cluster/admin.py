@@ -385,6 +385,8 @@ def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> N
         server.migrations.require_no_job([slot])
         if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
             raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
+        if slot in core.slot_map.importing:
+            admin.require_voters_for_import(core)
         admin.require_all_keys_imported(core, slot, now_ms)
     keys = server.keyspace.count_in_slot(slot)
     admin.set_slot_node(core, slot, node_id, keys=keys, now_ms=now_ms, may_wait=client.may_block)
