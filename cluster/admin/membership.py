@@ -258,6 +258,8 @@ def _require_removable(topology: Topology, node_id: str, allowed: Collection[Ris
         raise OperatorError(f"the cluster has no node {node_id}. Run `status` to list the nodes.")
     name, member = view.address or node_id, topology.members.get(node_id)
     if node_id in topology.owners.values():
+        if member is None:
+            raise OperatorError(f"{name} still owns slots, and is unreachable. Run `check` to see how to recover them.")
         raise OperatorError(f"{name} still owns slots. Move them first with `rebalance --weight {node_id[:8]}=0`")
     remedy = "Nothing was changed. Run `fix`, then remove the node again."
     if view.importing or any(node_id in other.myself.migrating.values() for other in topology.members.values()):

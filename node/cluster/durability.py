@@ -47,6 +47,7 @@ _NOT_LEADER: Final = CommandError(
     " that lasts, run `pyredis-cluster check`",
     "NOMASTERLINK",
 )
+_REMOVED: Final = CommandError("The cluster has removed this replica. Stop it, or add it again", "NOMASTERLINK")
 
 
 @dataclass(eq=False, kw_only=True)
@@ -298,7 +299,7 @@ class Durability:
                 return OK if self._core.leadership.admit_replica(node_id, epoch) else None
 
         client.flags |= CLIENT_JOINING
-        rejection = _NOT_LEADER.encode()
+        rejection = (_REMOVED if self._core.removals.is_removed(node_id) else _NOT_LEADER).encode()
         if not client.may_block:
             return reply() or rejection
         return reply() or self.blocking.block_until(client, args, HANDSHAKE_WAIT_MS, reply, lambda _: rejection)

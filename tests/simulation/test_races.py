@@ -164,6 +164,7 @@ def test_removed_node_neither_counts_for_wait_nor_keeps_replicating(world: World
     primary.call("SET", "later", "secret")
     world.scheduler.sleep(3)
     assert removed.call("DBSIZE") == 1
+    assert any("The cluster has removed this replica" in line for line in world.timeline.lines)
 
 
 @pytest.mark.exhaustive
