@@ -11,7 +11,7 @@ groups:
       severity: critical
     annotations:
       summary: A node is unreachable
-      remedy: Start the node, or repair the network.
+      remedy: 'Start the node, or correct the error: check the network, the certificates and the login.'
   - alert: PyredisMajorityLost
     expr: max by (job, namespace) (redis_findings{kind="majority_lost"}) > 0
     for: 1m
