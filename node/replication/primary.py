@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("pyredis")
 
+REMOVED_LINK_MS = 3000
+"""How long a removed replica keeps its link. A replica that is reset without a link first sets its keys aside."""
+
 _SHORT_WRITE_BYTES = 32
 _STILL_COMPARING = "Can't SYNC before it is known that no replica has more data"
 
@@ -427,9 +430,7 @@ class PrimarySide:
         config = self._config
         now_ms = self._clock.monotonic_ms
         self._drop_silent(now_ms, config.repl_timeout * 1000)
-        # A removed node gets no changes of users any more, so it would show new writes to revoked logins.
-        for link in [*filter(self._is_removed, self.links.values())]:
-            link.close("the cluster has removed the replica")
+        self._drop_removed(now_ms)
         if not self.links:
             self._last_ping_ms = now_ms
         elif now_ms - self._last_ping_ms >= config.repl_ping_replica_period * 1000:
@@ -455,6 +456,13 @@ class PrimarySide:
         for link in self.links.values():
             if link.state is SyncState.WAIT_SNAPSHOT or (link.state is SyncState.IN_SNAPSHOT and to_file):
                 link.send_snapshot(b"\n")
+
+    def _drop_removed(self, now_ms: int) -> None:
+        """A removed node gets no changes of users any more, so it would show new writes to revoked logins."""
+        for link in [*self.links.values()]:
+            link.removed_at_ms = (link.removed_at_ms or now_ms) if self._is_removed(link) else None
+            if link.removed_at_ms is not None and now_ms - link.removed_at_ms >= REMOVED_LINK_MS:
+                link.close("the cluster has removed the replica")
 
     def _drop_silent(self, now_ms: int, timeout_ms: int) -> None:
         for link in [*self.links.values()]:

@@ -59,6 +59,8 @@ class ReplicaLink:
         """None until the replica has sent PSYNC or SYNC."""
         self.node_id = ""
         """The replica's ID if it is a member of this cluster."""
+        self.removed_at_ms: int | None = None
+        """When this node noticed that the cluster has removed the replica."""
         self.incarnation = 0
         """The incarnation that a cluster replica has announced. It identifies the copy of the data that it holds."""
         self.run_id = b""
