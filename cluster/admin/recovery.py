@@ -14,6 +14,11 @@ from .waiting import wait_for
 
 CATCH_UP_TIMEOUT_S = 3.0
 
+_TOOL_MAY_BE_CUT_OFF = (
+    " that this tool can reach. A replica is still connected to the primary, so first check the tool's network, "
+    "certificates and login"
+)
+
 
 def find_best_copy(members: Sequence[Member]) -> Member | None:
     """Return the node with the best copy among members of one shard, or None if there is none or one is loading."""
@@ -113,16 +118,12 @@ def describe_outages(topology: Topology) -> Iterator[str]:
     """Describe each shard without a reachable leader, with a remedy that keeps its best surviving copy."""
     for primary_id in topology.key_holders:
         primary, name = topology.members.get(primary_id), topology.name_of(primary_id)
-        if _is_reachable_for_replicas_only(topology, primary_id):
-            yield (
-                f"the shard of {name} has no leader that this tool can reach, although its replicas are connected. "
-                "Do not force a failover. Check the tool's network, certificates and login."
-            )
-        elif primary is None or primary.lacks_leadership:
-            yield f"the shard of {name} has no leader. {_find_remedy(topology, primary_id)}"
+        if primary is None or primary.lacks_leadership:
+            doubt = _TOOL_MAY_BE_CUT_OFF if _seems_up_to_its_replicas(topology, primary_id) else ""
+            yield f"the shard of {name} has no leader{doubt}. {_find_remedy(topology, primary_id)}"
 
 
-def _is_reachable_for_replicas_only(topology: Topology, primary_id: str) -> bool:
+def _seems_up_to_its_replicas(topology: Topology, primary_id: str) -> bool:
     absent = topology.unreachable.get(primary_id)
     if absent is None or absent.view.is_failing:
         return False

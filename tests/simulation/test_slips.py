@@ -316,14 +316,14 @@ def test_forced_failover_notices_a_link_that_is_cut_silently(world: World, mode:
 
 
 @simulated(topology="cluster", shards=1, replicas=1)
-def test_no_failover_is_suggested_for_a_primary_that_only_the_tool_cannot_reach(world: World) -> None:
+def test_remedy_first_suspects_the_tool_if_a_replica_reaches_the_primary(world: World) -> None:
     primary, replica = world.nodes
     with (
         world.network.block_ports([(world.operator.machine, primary.client_endpoint)]),
         read_topology([replica.address], world.access) as topology,
     ):
         [remedy] = describe_outages(topology)
-        assert "Check the tool's network" in remedy and "--allow-data-loss" not in remedy
+        assert "first check the tool's network" in remedy.partition("failover")[0]
         assert f"no reachable primary. {primary.address} is unreachable: " in topology.describe_unserved_slots()
 
 
