@@ -1,7 +1,6 @@
 """The CLUSTER admin commands follow Redis's rules and error messages."""
 
 from collections.abc import Callable
-from contextlib import suppress
 
 import pytest
 from pyredis_cluster.gossip import admin
@@ -16,7 +15,7 @@ from pyredis_cluster.gossip.model.effects import (
     Send,
     SlotsLost,
 )
-from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, StaleEpoch
+from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
 from pyredis_cluster.gossip.model.member import NO_CATALOG, WITNESS, NodeRecord
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
 from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, UNBOUND_HINT_MAX_MS
@@ -555,8 +554,10 @@ def test_primary_that_may_have_been_replaced_changes_no_slots(operation: Operati
         operation(bench.core)
     for number in (2, 3):
         bench.hear_from(number)
-    with suppress(AnswerPending):
-        operation(bench.core)
+    bench.core.reservation.request_epoch(bench.core.myself)  # Taking a slot needs a vote.
+    for number in (2, 3):
+        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch)
+    operation(bench.core)
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])

@@ -160,6 +160,7 @@ def test_removed_node_neither_counts_for_wait_nor_keeps_replicating(world: World
         assert connection.pipeline([["SET", "k", "v"], ["WAIT", 2, 0], ["WAITAOF", 0, 2, 0]]) == [b"OK", 2, [1, 2]]
         primary.call("CLUSTER", "FORGET", removed.core.myself.id)
         assert connection.pipeline([["WAIT", 2, 50], ["WAITAOF", 0, 2, 50]]) == [1, [1, 1]]
+    assert len(primary.data.replication.primary.links) == 2
     world.scheduler.sleep(3.5)
     primary.call("SET", "later", "secret")
     world.scheduler.sleep(3)
