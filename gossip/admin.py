@@ -236,15 +236,46 @@ def failover(core: ClusterCore, mode: str, now_ms: float) -> None:
 
 
 def bump_epoch(core: ClusterCore, now_ms: float) -> bool:
-    """Take the highest config epoch, or return False if this node already has it (CLUSTER BUMPEPOCH)."""
+    """Take the highest config epoch, or return False if this node already has it (CLUSTER BUMPEPOCH).
+
+    Raises:
+        AnswerPending: Until a majority has granted the epoch, if that needs a vote.
+    """
     core.advance(now_ms)
     _require_async(core, "BUMPEPOCH can take slots from the node that has their data")
-    # With all replicas gone, this is the operator's way out of a cluster that has no majority.
+    # With all replicas gone, `cluster-allow-data-loss` makes this a way out of a cluster that has no majority.
     replicas = core.member_index.replicas_of(core.myself.id)
     if any(not node.failed and not core.detector.evidence(node) for node in replicas):
         _require_current_role(core)
     _require_no_handoff_or_election(core)
-    return core.config_epoch.bump_without_consensus()
+    if core.config_epoch.is_highest():
+        return False
+    if _needs_vote_to_bump(core):
+        _take_claim_epoch(core, core.myself.record.slots)
+    else:
+        core.config_epoch.raise_epoch(core.view.max_epoch() + 1)
+    return True
+
+
+def prepare_bump_epoch(core: ClusterCore, now_ms: float) -> None:
+    """Collect the votes that `bump_epoch` needs, so that a call soon afterwards does not have to wait.
+
+    Raises:
+        AnswerPending: Until a majority has voted.
+    """
+    core.advance(now_ms)
+    if _needs_vote_to_bump(core) and not core.config_epoch.is_highest() and not core.reservation.reserve(core.myself):
+        raise AnswerPending(_NO_EPOCH)
+
+
+def _needs_vote_to_bump(core: ClusterCore) -> bool:
+    return core.myself.is_primary and core.view.has_other_copies() and not core.config.allow_data_loss
+
+
+def _take_claim_epoch(core: ClusterCore, slots: int) -> None:
+    if not (epoch := core.config_epoch.request_claim_epoch(slots)):
+        raise AnswerPending(_NO_EPOCH)
+    core.config_epoch.raise_epoch(epoch)
 
 
 def set_config_epoch(core: ClusterCore, epoch: int, now_ms: float) -> None:
@@ -494,9 +525,7 @@ def _take_slot(core: ClusterCore, slot: int, *, keys: int, may_wait: bool) -> No
     has_new_epoch = outrank_unseen_claims(core, [slot], core.now_ms, may_wait=may_wait)
     # Under the same epoch, a replica without the slot's keys could be elected, and would erase their only copy.
     if is_import and not has_new_epoch and (keys or not core.config_epoch.is_highest()):
-        if not (epoch := core.config_epoch.request_claim_epoch(1 << slot)):
-            raise AnswerPending(_NO_EPOCH)
-        core.config_epoch.raise_epoch(epoch)
+        _take_claim_epoch(core, 1 << slot)
     if slot in slot_map.importing:
         core.key_migration.imported[slot] = slot_map.importing.pop(slot)
     if not keys or not slot_map.owned[slot]:

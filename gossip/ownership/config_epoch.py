@@ -47,13 +47,6 @@ class ConfigEpoch:
         """Return whether this node's config epoch is the highest epoch that it knows of."""
         return 0 < self._myself.config_epoch == self._view.max_epoch()
 
-    def bump_without_consensus(self) -> bool:
-        """Take the highest config epoch without a vote, or return False if this node already has it."""
-        if self.is_highest():
-            return False
-        self.raise_epoch(self._view.max_epoch() + 1)
-        return True
-
     def renew_epoch(self) -> bool:
         """Try to take a new config epoch, which overrides unannounced claims. Repeat the call until it returns True."""
         epoch = self._reservation.request_epoch(self._myself)

@@ -48,20 +48,23 @@ class EpochReservation:
         Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
         competing claim on this node's slots.
         """
+        if not self.reserve(node):
+            return 0
+        self._attempts = 0
+        return self._ballots.pop(node).epoch
+
+    def reserve(self, node: ClusterNode) -> bool:
+        """Poll like `request_epoch`, but keep the epoch for its next call. Return whether one is ready."""
         self._ballots = {user: ballot for user, ballot in self._ballots.items() if self._is_useful(user, ballot)}
         self._drop_if_lost(node)
         ballot = self._ballots.get(node)
         if ballot is None:
             if self._clock.now_ms < self._not_before_ms:
-                return 0
+                return False
             ballot = self._begin(node)
         elif ballot.is_due():
             self._ask(node, ballot)
-        if not ballot.is_won():
-            return 0
-        del self._ballots[node]
-        self._attempts = 0
-        return ballot.epoch
+        return ballot.is_won()
 
     def _is_useful(self, node: ClusterNode, ballot: Ballot) -> bool:
         """Return whether a ballot is recent, and its epoch is above all that `node` has to override."""
@@ -94,7 +97,9 @@ class EpochReservation:
         return ballot
 
     def _ask(self, node: ClusterNode, ballot: Ballot) -> None:
-        body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(self._myself.owned))
+        # The voters do not see a slot as this node's if it is only about to take that slot by force.
+        recorded = self._view.slot_map.owned_without_hints(self._view.nodes.values())[self._myself]
+        body = (ballot.epoch, bytes.fromhex(node.id), slots_digest(self._myself.owned & recorded))
         rumors = slot_rumors(self._view, self._myself)
         for voter in ballot.start_full_round():
             self._outbox.send_to(voter, Kind.EPOCH_REQUEST, body, rumors)

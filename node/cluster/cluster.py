@@ -25,7 +25,7 @@ from .durability import Durability
 from .routing import ClusterRouter
 
 ANSWER_WAIT_MS = 2000
-"""How long CLUSTER FORGET and SETSLOT wait for answers from other nodes."""
+"""How long the CLUSTER subcommands wait for answers from other nodes."""
 
 
 class Cluster:
@@ -187,11 +187,14 @@ class Cluster:
         return is_running and self.core.durability.is_intact() and not self.core.health.is_isolated
 
     def run_when_answered(
-        self, client: Client, args: list[bytes], operation: Callable[[], None], after: Checkpoint | None = None
-    ) -> bytes:
-        """Run an operation on the core and return the reply. The client is blocked while it raises AnswerPending.
+        self, client: Client, args: list[bytes], operation: Callable[[], bytes | None],
+        after: Checkpoint | None = None, *, is_queuing: bool = False,
+    ) -> bytes:  # fmt: skip
+        """Run an operation on the core and return its reply, or OK. The client waits while it raises AnswerPending.
 
-        It does not run before the checkpoint `after` has succeeded.
+        Args:
+            after: A checkpoint that must succeed first.
+            is_queuing: Whether the command is only being added to a transaction, so that the client may still wait.
         """
         command = client.command
         assert command is not None
@@ -206,7 +209,7 @@ class Cluster:
                 return None
             try:
                 with CORE_INPUT:
-                    operation()
+                    return operation() or OK
             except ClusterError as error:
                 is_waiting = may_wait and isinstance(error, AnswerPending) and clock.monotonic_ms < deadline_ms
                 return None if is_waiting else self._dispatcher.fail(command, CommandError(str(error)))
@@ -214,10 +217,9 @@ class Cluster:
                 return self._dispatcher.fail(command, error)
             finally:
                 self.driver.apply_effects()
-            return OK
 
         timeout_ms = self.stretch_ms(ANSWER_WAIT_MS) if after is None else CHECKPOINT_TIMEOUT_MS
-        return attempt(may_wait=client.may_block) or self._blocking.block_until(
+        return attempt(may_wait=client.may_block or is_queuing) or self._blocking.block_until(
             client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )
 

@@ -188,6 +188,8 @@ class Command:
     tips: tuple[str, ...] = ()
     find_keys: KeyFinder | None = None
     effective_flags: EffectiveFlags | None = None
+    queue: Callable[..., bytes] | None = None
+    """Replaces `Client.queue` inside MULTI."""
     parent: Command | None = None
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     history: tuple[tuple[str, str], ...] = ()
@@ -400,6 +402,7 @@ class CommandDecorator[Handler: Callable[..., bytes]]:
         tips: tuple[str, ...] = (),
         find_keys: KeyFinder | None = None,
         effective_flags: Callable[..., Command] | None = None,
+        queue: Callable[..., bytes] | None = None,
     ) -> Callable[[Function], Function]:
         """Register the decorated function as a command.
 
@@ -418,6 +421,7 @@ class CommandDecorator[Handler: Callable[..., bytes]]:
             tips: Routing hints for clients, as in COMMAND INFO.
             find_keys: Finds keys that `keys` cannot describe.
             effective_flags: Determines the flags of a particular call, as for EVAL. It takes the component too.
+            queue: Adds a call to a transaction, in place of `Client.queue`. It takes the component too.
         """
 
         def register(function: Function) -> Function:
@@ -435,6 +439,7 @@ class CommandDecorator[Handler: Callable[..., bytes]]:
                     tips=tips,
                     find_keys=find_keys,
                     effective_flags=effective_flags,
+                    queue=queue,
                     get_component=self.get_component,
                 )
             )
@@ -481,6 +486,8 @@ class CommandTable:
                 each.function = MethodType(each.function, component)
                 if each.effective_flags is not None:
                     each.effective_flags = MethodType(each.effective_flags, component)
+                if each.queue is not None:
+                    each.queue = MethodType(each.queue, component)
 
     def is_custom(self, name: str) -> bool:
         """Return whether a command belongs to a module that is not built in."""

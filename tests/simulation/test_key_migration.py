@@ -176,8 +176,13 @@ def test_target_saves_again_if_a_flush_cancels_its_snapshot(world: World) -> Non
     assert any("Background saving error" in line for line in world.timeline.lines)
 
 
+@pytest.mark.parametrize("then", ["CLUSTER BUMPEPOCH", "MULTI, CLUSTER BUMPEPOCH, EXEC"])
 @simulated(topology="cluster", shards=2, replicas=1)
-def test_replaced_target_does_not_override_its_successor(world: World) -> None:
+def test_replaced_target_does_not_override_its_successor(world: World, then: str) -> None:
+    def take_slot() -> None:
+        with suppress(NodeRefused):
+            target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id, timeout_ms=10_000)
+
     source, target, _, successor = world.nodes
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
     with (
@@ -188,8 +193,11 @@ def test_replaced_target_does_not_override_its_successor(world: World) -> None:
             successor.call("CLUSTER", "FAILOVER", "FORCE")
             wait_for(world, lambda: not successor.data.state.is_replica)
         successor.call("SET", "a", "acknowledged")
-        with suppress(NodeRefused):  # The source's answer tells the target of the election's epoch, but not who won.
-            target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id, timeout_ms=10_000)
+        # The source's answer tells the target of the election's epoch, but not who won.
+        world.operator.spawn("take the slot", take_slot)
+        wait_for(world, lambda: target.core.current_epoch >= successor.core.myself.config_epoch)
+        with target.connect() as connection:
+            connection.pipeline([command.split() for command in then.split(",")], 10_000)
     wait_for(world, lambda: target.data.state.is_replica or successor.data.state.is_replica)
     assert successor.call("GET", "a") == b"acknowledged"
 

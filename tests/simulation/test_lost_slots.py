@@ -3,9 +3,11 @@
 import itertools
 
 import pytest
+from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slot_set import ranges
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from tests.simulator.nodes.datagrams import drop_kinds
 from tests.simulator.nodes.script import read_set_aside, settle, wait_for
 from tests.simulator.nodes.world import Node, World
 from tests.support.simulated import simulated
@@ -128,3 +130,29 @@ def test_primary_that_hands_off_its_last_slots_sets_its_other_keys_aside(world: 
     leaving.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *bounds, "NODE", staying.core.myself.id)
     wait_for(world, lambda: leaving.data.replication.link_up)
     assert [b"precious" in copy for copy in read_set_aside(leaving)] == [True] * (slot_was != "empty")
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_forced_claim_gets_a_voted_epoch(world: World, is_transaction: bool) -> None:
+    taker, owner = sorted(world.list_primaries(), key=lambda node: node.core.myself.config_epoch)
+    slot, _ = next(ranges(owner.core.myself.owned))
+    commands = [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
+    with taker.connect() as connection:
+        replies = connection.pipeline([("MULTI",), *commands, ("EXEC",)] if is_transaction else commands)
+    epoch = taker.core.myself.config_epoch
+    assert (replies[-1] if is_transaction else replies) == [b"OK", b"OK", b"BUMPED %d" % epoch]
+    assert owner.core.voter.voted_for(epoch) == taker.core.myself.id
+    settle(world)
+    assert all(node.core.slot_map.owners[slot].id == taker.core.myself.id for node in world.nodes)
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_forced_claim_without_votes_is_discarded_as_a_whole(world: World) -> None:
+    taker, owner = sorted(world.list_primaries(), key=lambda node: node.core.myself.config_epoch)
+    slot, _ = next(ranges(owner.core.myself.owned))
+    commands = [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
+    with world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST])), taker.connect() as connection:
+        *_, bumped, executed, pong = connection.pipeline([("MULTI",), *commands, ("EXEC",), ("PING",)], 10_000)
+    assert "majority" in str(bumped) and "EXECABORT" in str(executed) and pong == b"PONG"
+    assert not taker.core.myself.record.slots >> slot & 1

@@ -14,6 +14,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from ...cluster.cluster import Cluster
 from ...cluster.secret import ONLY_LOOPBACK
 from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
+from ...execution.command import Command
 from ...persistence.checkpoints import Checkpoint
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
@@ -186,17 +187,36 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@node_command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",))
+def _queue_bump_epoch(server: DataNode, client: Client, command: Command, args: list[bytes]) -> bytes:
+    """Collect the votes now, because EXEC cannot wait. `redis-cli --cluster fix` sends BUMPEPOCH inside MULTI."""
+    transaction = client.transaction
+    if transaction is None or transaction.aborted or not client.config.cluster_enabled:
+        return client.queue(command, args)
+
+    def attempt() -> bytes:
+        admin.prepare_bump_epoch(server.cluster.core, server.cluster.driver.now_ms())
+        transaction.aborted = False
+        return client.queue(command, args)
+
+    client.command, transaction.aborted = command, True  # Any other end of the wait is an error.
+    return server.cluster.run_when_answered(client, args, attempt, is_queuing=True)
+
+
+@node_command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",),
+              queue=_queue_bump_epoch)  # fmt: skip
 def bump_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER BUMPEPOCH -> BUMPED epoch | STILL epoch
 
-    Advances the cluster config epoch.
+    Advances the cluster config epoch. A primary with replicas waits for a majority's vote.
     Complexity: O(1)
     """
     cluster = server.cluster
-    with cluster.driver.changing() as core:
-        bumped = admin.bump_epoch(core, cluster.driver.now_ms())
-    return simple(b"%b %d" % (b"BUMPED" if bumped else b"STILL", cluster.core.myself.config_epoch))
+
+    def attempt() -> bytes:
+        is_bumped = admin.bump_epoch(cluster.core, cluster.driver.now_ms())
+        return simple(b"%b %d" % (b"BUMPED" if is_bumped else b"STILL", cluster.core.myself.config_epoch))
+
+    return cluster.run_when_answered(client, args, attempt)
 
 
 @node_command("cluster|set-config-epoch", arity=3, flags=ADMIN, since="3.0.0", group=GROUP)

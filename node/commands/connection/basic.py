@@ -14,9 +14,9 @@ from ...execution.client import (
     Client,
 )
 from ...execution.client_info import check_client_name
-from ...execution.command import command
+from ...execution.command import Command, command
 from ...modules.loader import list_modules
-from ...protocol.arguments.numbers import INT_MAX, parse_integer, parse_integer_between
+from ...protocol.arguments.numbers import INT_MAX, integer_or_none, parse_integer, parse_integer_between
 from ...protocol.arguments.options import Options, option
 from ...protocol.errors import CommandError, SyntaxError_, as_text
 from ...protocol.reply import NO_REPLY, OK, PONG, RESP2, RESP3, bulk, bulk_array, integer, simple
@@ -62,7 +62,15 @@ def echo(client: Client, args: list[bytes]) -> bytes:
     return bulk(args[1])
 
 
-@command("select", arity=2, flags="loading stale fast", since="1.0.0", group=CONNECTION)
+def _queue_select(client: Client, command: Command, args: list[bytes]) -> bytes:
+    """Switch at once, so that the commands after it are checked in the right database."""
+    index, transaction, databases = integer_or_none(args[1]), client.transaction, client.db.keyspace.databases
+    if transaction is not None and index is not None and 0 <= index < len(databases):
+        client.db = transaction.selections[len(transaction.commands)] = databases[index]
+    return client.queue(command, args)
+
+
+@command("select", arity=2, flags="loading stale fast", since="1.0.0", group=CONNECTION, queue=_queue_select)
 def select(client: Client, args: list[bytes]) -> bytes:
     """SELECT index -> OK
 

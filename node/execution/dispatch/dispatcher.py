@@ -10,7 +10,6 @@ from ...host.internal_errors import report
 from ...host.system import HOST
 from ...native.binding import overridden_in_c
 from ...networking.reactor import Reactor
-from ...protocol.arguments.numbers import integer_or_none
 from ...protocol.errors import SLOT_UNRELEASED, CommandError, InternalError, RedirectError
 from ...protocol.quoting import field_name
 from ...protocol.reply import LARGE_REPLY_BYTES, NO_REPLY, RESP2, limiters
@@ -239,19 +238,12 @@ class Dispatcher:
         if rejection is not None:
             return self.reject(client, command, rejection)
         if client.transaction is not None and command.name not in NO_MULTI:
-            queue = self._queue_select if command.name == "select" else Client.queue
-            queue = self._queue_cluster_wide if command.is_cluster_wide else queue
+            queue = self._queue_cluster_wide if command.is_cluster_wide else command.queue or Client.queue
             grant_permit(client, command, args[0], queue)
             return queue(client, command, args)
         grant_permit(client, command, args[0], self._route_exec if command.name == "exec" and self.router else None)
         client.command = command
         return self.call(client, command, args)
-
-    def _queue_select(self, client: Client, command: Command, args: list[bytes]) -> bytes:
-        index, transaction = integer_or_none(args[1]), client.transaction
-        if transaction is not None and index is not None and 0 <= index < len(self._keyspace.databases):
-            client.db = transaction.selections[len(transaction.commands)] = self._keyspace.databases[index]
-        return client.queue(command, args)
 
     def _queue_cluster_wide(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         return client.queue(command, args) if serves_database(client) else self.reject(client, command, SPANS_SHARDS)

@@ -5,7 +5,6 @@ Each takes the stage and the rest of its line, and raises ValueError if that is 
 
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -31,7 +30,7 @@ FOREVER_MS = 1e9
 REFUSAL_MS = 1.0
 EPOCH_WAIT_MS = 10.0
 """How long `reshard` waits for its epoch."""
-ADD_ATTEMPTS = 20
+VOTE_ATTEMPTS = 20
 _RECORDS = (RumorKind.RECORD, RumorKind.NOTICE, RumorKind.DELTA)
 
 
@@ -290,6 +289,19 @@ def _operate(node: SimNode, act: Callable[[ClusterCore, float], object]) -> None
     node.apply()
 
 
+def _operate_when_granted(stage: Stage, node: SimNode, act: Callable[[ClusterCore, float], object]) -> None:
+    """Repeat a command while it waits for votes, and then give up, as a node does."""
+    for _ in range(VOTE_ATTEMPTS):
+        try:
+            _operate(node, act)
+            return
+        except ValueError as error:
+            if not isinstance(error.__cause__, AnswerPending):
+                raise
+        node.apply()
+        stage.simulation.run(STEP_MS)
+
+
 def failover(stage: Stage, rest: str) -> None:
     """`failover d [force|takeover]` runs CLUSTER FAILOVER."""
     name, mode = _match(r"(\w)(?: (force|takeover))?", rest, "failover d [force|takeover]")
@@ -317,13 +329,12 @@ def add(stage: Stage, rest: str) -> None:
     """`add 0-99 at a` runs CLUSTER ADDSLOTSRANGE on a, which does nothing if no majority grants an epoch."""
     first, last, at = _match(r"(\d+)-(\d+) at (\w)", rest, "add 0-99 at a")
     slots, node = range(int(first), int(last) + 1), stage.node(at)
-    for _ in range(ADD_ATTEMPTS):
-        with suppress(AnswerPending):
-            admin.outrank_unseen_claims(_core(node), slots, node.clock(), may_wait=True)
-            _operate(node, lambda core, now_ms: admin.add_slots(core, slots, now_ms))
-            return
-        node.apply()
-        stage.simulation.run(STEP_MS)
+
+    def act(core: ClusterCore, now_ms: float) -> None:
+        admin.outrank_unseen_claims(core, slots, now_ms, may_wait=True)
+        admin.add_slots(core, slots, now_ms)
+
+    _operate_when_granted(stage, node, act)
 
 
 def reset(stage: Stage, rest: str) -> None:
@@ -340,8 +351,8 @@ def reset(stage: Stage, rest: str) -> None:
 
 
 def bump(stage: Stage, rest: str) -> None:
-    """`bump a` runs CLUSTER BUMPEPOCH."""
-    _operate(stage.node(rest), admin.bump_epoch)
+    """`bump a` runs CLUSTER BUMPEPOCH, which does nothing if no majority grants an epoch."""
+    _operate_when_granted(stage, stage.node(rest), admin.bump_epoch)
 
 
 def replicate(stage: Stage, rest: str) -> None:

@@ -62,6 +62,14 @@ def forced_failover(run: Injection) -> None:
     replica.call("CLUSTER", "FAILOVER", "FORCE")
 
 
+@fault(0.7, is_planned=True, applies=lambda settings: settings.is_cluster and not settings.is_sync)
+def bump_epoch(run: Injection) -> None:
+    """Run BUMPEPOCH alone or in a transaction, as `fix` does, on a node that may have just been replaced."""
+    bump = ("CLUSTER", "BUMPEPOCH")
+    with run.hit_one(run.world.list_primaries()).connect() as connection:
+        connection.pipeline(run.rng.choice([[bump], [("MULTI",), bump, ("EXEC",)]]))
+
+
 @fault(2, is_planned=True, applies=lambda settings: settings.has_sentinels)
 def sentinel_failover(run: Injection) -> None:
     run.hit_one(run.world.sentinels).call("SENTINEL", "FAILOVER", SERVICE_NAME)
