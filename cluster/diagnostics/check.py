@@ -224,9 +224,8 @@ def _compare_durability(members: Sequence[Member]) -> Iterator[Finding]:
 
 def find_outage(topology: Topology) -> str | None:
     """Return why some slots are not served, or None if all are."""
-    unserved = SLOT_COUNT - sum(map(len, topology.owned.values()))
-    if unserved:
-        return f"{unserved} slots have no reachable primary"
+    if unserved := topology.describe_unserved_slots():
+        return unserved
     for primary in topology.primaries:
         if primary.myself.slot_count and not primary.state_ok:
             return f"{primary.address} reports cluster_state:{primary.cluster_info.get('cluster_state', 'unknown')}"
