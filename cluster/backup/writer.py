@@ -28,6 +28,7 @@ STAGING_TTL_MS = 6 * 3_600_000
 
 _PLACEHOLDER_FIELD = secrets.token_hex(16).encode()
 """Keeps a staging key in existence while all of its other fields have expired."""
+_TOPOLOGY_ERRORS = ("MOVED", "ASK", "READONLY", "TRYAGAIN")
 _TAG_PREFIX = b"restoring-"
 _SLOT_TAGS = SlotTags(_TAG_PREFIX)
 
@@ -86,6 +87,12 @@ class KeyWriter:
         for command, reply in zip(commands, replies, strict=True):
             if (command[0], reply) == (b"SET", None) or (isinstance(reply, ResponseError) and reply.code == "BUSYKEY"):
                 raise self._describe_existing_key()
+            if isinstance(reply, ResponseError) and reply.code in _TOPOLOGY_ERRORS:
+                raise OperatorError(
+                    f"{self._connection.address} no longer serves some keys, as after a failover or a slot migration "
+                    f"({reply.message}). Only some keys have been loaded. Wait until `check` passes, and then repeat "
+                    "the command with --replace."
+                )
             if isinstance(reply, ResponseError):
                 raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
 

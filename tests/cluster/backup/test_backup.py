@@ -18,6 +18,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.backup import restore as restoring
 from pyredis_cluster.backup.create import Manifest, take_backup
+from pyredis_cluster.backup.records import KeyGroup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.backup.writer import STAGING_TTL_MS, KeyWriter
@@ -25,7 +26,7 @@ from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 
-from tests.support.processes import Processes, free_port, wait_for_cluster_ok
+from tests.support.processes import Processes, free_port, wait_for_cluster_ok, wait_until
 
 ACCESS = Access()
 FIRST, SECOND = "{a}", "{b}"
@@ -270,6 +271,31 @@ def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: st
         with pytest.raises(OperatorError, match="has lost a part"):
             run(replace=True, on_progress=while_staging(lambda: node.call("FLUSHALL")))
         assert node.call("DBSIZE") == 0
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("elements", [1, 30_000])
+def test_restore_says_how_to_go_on_after_a_failover(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, elements: int
+) -> None:
+    intact = KeyWriter.send
+    with testing.LocalCluster(shards=1, replicas=1) as cluster:
+        primary, replica = sorted(cluster.nodes, key=lambda node: node.call("ROLE")[0])
+        seeds = [Address("127.0.0.1", primary.port)]
+        primary.call("SADD", "key", *(b"member %d" % (number * 2654435761) for number in range(elements)))
+        take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
+
+        def send_after_failover(writer: KeyWriter, group: KeyGroup) -> None:
+            monkeypatch.undo()
+            replica.call("CLUSTER", "FAILOVER")
+            wait_until(lambda: primary.call("ROLE")[0] == b"slave", "the replica has taken over")
+            intact(writer, group)
+
+        monkeypatch.setattr(KeyWriter, "send", send_after_failover)
+        with pytest.raises(OperatorError, match=r"no longer serves some keys.*repeat the command with --replace"):
+            restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
+        restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
+        assert replica.call("SCARD", "key") == elements
 
 
 @pytest.mark.system
