@@ -48,23 +48,25 @@ class EpochReservation:
         Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
         competing claim on this node's slots.
         """
-        if not self.reserve(node):
-            return 0
-        self._attempts = 0
-        return self._ballots.pop(node).epoch
+        if epoch := self.peek_epoch(node):
+            del self._ballots[node]
+        return epoch
 
-    def reserve(self, node: ClusterNode) -> bool:
-        """Poll like `request_epoch`, but keep the epoch for its next call. Return whether one is ready."""
+    def peek_epoch(self, node: ClusterNode) -> int:
+        """Poll like `request_epoch`, but return the same epoch again until it is used or has expired."""
         self._ballots = {user: ballot for user, ballot in self._ballots.items() if self._is_useful(user, ballot)}
         self._drop_if_lost(node)
         ballot = self._ballots.get(node)
         if ballot is None:
             if self._clock.now_ms < self._not_before_ms:
-                return False
+                return 0
             ballot = self._begin(node)
         elif ballot.is_due():
             self._ask(node, ballot)
-        return ballot.is_won()
+        if not ballot.is_won():
+            return 0
+        self._attempts = 0
+        return ballot.epoch
 
     def _is_useful(self, node: ClusterNode, ballot: Ballot) -> bool:
         """Return whether a ballot is recent, and its epoch is above all that `node` has to override."""

@@ -187,14 +187,11 @@ class Cluster:
         return is_running and self.core.durability.is_intact() and not self.core.health.is_isolated
 
     def run_when_answered(
-        self, client: Client, args: list[bytes], operation: Callable[[], bytes | None],
-        after: Checkpoint | None = None, *, is_queuing: bool = False,
-    ) -> bytes:  # fmt: skip
+        self, client: Client, args: list[bytes], operation: Callable[[], bytes | None], after: Checkpoint | None = None
+    ) -> bytes:
         """Run an operation on the core and return its reply, or OK. The client waits while it raises AnswerPending.
 
-        Args:
-            after: A checkpoint that must succeed first.
-            is_queuing: Whether the command is only being added to a transaction, so that the client may still wait.
+        It does not run before the checkpoint `after` has succeeded.
         """
         command = client.command
         assert command is not None
@@ -219,9 +216,28 @@ class Cluster:
                 self.driver.apply_effects()
 
         timeout_ms = self.stretch_ms(ANSWER_WAIT_MS) if after is None else CHECKPOINT_TIMEOUT_MS
-        return attempt(may_wait=client.may_block or is_queuing) or self._blocking.block_until(
+        return attempt(may_wait=client.may_block) or self._blocking.block_until(
             client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )
+
+    def require_for_exec(self, client: Client, check: Callable[[], object]) -> None:
+        """Make the client's EXEC wait while `check` raises AnswerPending, and fail as a whole on any other error."""
+        clock, deadline_ms = self._context.clock, 0
+
+        def is_ready() -> bool:
+            nonlocal deadline_ms
+            deadline_ms = deadline_ms or clock.monotonic_ms + self.stretch_ms(ANSWER_WAIT_MS)
+            with self.driver.changing():
+                try:
+                    check()
+                except AnswerPending:
+                    if clock.monotonic_ms < deadline_ms:
+                        return False
+                    raise
+            return True
+
+        assert client.transaction is not None
+        client.transaction.is_ready = is_ready
 
     def reserve_epoch(self, node_id: str) -> int:
         """Return an epoch under which the given node may claim slots of this one, or 0 if there is none yet.

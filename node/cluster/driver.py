@@ -72,15 +72,19 @@ class CoreDriver:
         return self._scripting.running is None
 
     @contextmanager
-    def changing(self) -> Iterator[ClusterCore]:
-        """Yield the core for an input, and then apply its effects. ClusterError is converted to CommandError."""
+    def changing(self, *, defers_effects: bool = False) -> Iterator[ClusterCore]:
+        """Yield the core for an input, and then apply its effects. ClusterError is converted to CommandError.
+
+        With `defers_effects`, the caller must call `apply_effects` before it replies.
+        """
         try:
             with CORE_INPUT:
                 yield self.core
         except ClusterError as error:
             raise CommandError(str(error), STALE_EPOCH if isinstance(error, StaleEpoch) else None) from None
         finally:
-            self.apply_effects()
+            if not defers_effects:
+                self.apply_effects()
 
     def advance(self) -> None:
         """Let the core notice the time."""

@@ -1,8 +1,10 @@
 """A primary sets the keys of a slot aside before it deletes them, unless it has handed them off."""
 
 import itertools
+from contextlib import suppress
 
 import pytest
+from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slot_set import ranges
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -20,18 +22,14 @@ def count_keys(node: Node) -> int:
     return sum(map(len, node.data.keyspace.databases))
 
 
+def list_forced_claim(slot: int) -> list[tuple[str | int, ...]]:
+    return [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
+
+
 def take_by_force(node: Node, slot: int) -> None:
     """Send the commands with which `redis-cli --cluster fix` assigns a slot."""
     with node.connect() as connection:
-        connection.pipeline(
-            [
-                ("MULTI",),
-                ("CLUSTER", "DELSLOTS", slot),
-                ("CLUSTER", "ADDSLOTS", slot),
-                ("CLUSTER", "BUMPEPOCH"),
-                ("EXEC",),
-            ]
-        )
+        connection.pipeline([("MULTI",), *list_forced_claim(slot), ("EXEC",)])
 
 
 def strand_key(source: Node, target: Node) -> None:
@@ -132,16 +130,30 @@ def test_primary_that_hands_off_its_last_slots_sets_its_other_keys_aside(world: 
     assert [b"precious" in copy for copy in read_set_aside(leaving)] == [True] * (slot_was != "empty")
 
 
-@pytest.mark.parametrize("is_transaction", [False, True])
-@simulated(topology="cluster", shards=2, replicas=1)
-def test_forced_claim_gets_a_voted_epoch(world: World, is_transaction: bool) -> None:
+def plan_forced_claim(world: World) -> tuple[Node, Node, int]:
+    """Return the primary with the lower epoch, the other primary, and a slot of the latter."""
     taker, owner = sorted(world.list_primaries(), key=lambda node: node.core.myself.config_epoch)
-    slot, _ = next(ranges(owner.core.myself.owned))
-    commands = [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
+    return taker, owner, next(ranges(owner.core.myself.owned))[0]
+
+
+@pytest.mark.parametrize("form", ["commands", "transaction", "slow transaction", "overtaken transaction"])
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_forced_claim_gets_a_voted_epoch(world: World, form: str) -> None:
+    taker, owner, slot = plan_forced_claim(world)
     with taker.connect() as connection:
-        replies = connection.pipeline([("MULTI",), *commands, ("EXEC",)] if is_transaction else commands)
+        if form == "commands":
+            replies = connection.pipeline(list_forced_claim(slot))
+        else:
+            connection.pipeline([("MULTI",), *list_forced_claim(slot)])
+            if form == "overtaken transaction":  # A script cannot wait, and leaves its votes unused.
+                with suppress(NodeRefused):
+                    taker.call("EVAL", "return redis.call('CLUSTER', 'BUMPEPOCH')", 0)
+                world.scheduler.sleep(0.1)
+                assert owner.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+            world.scheduler.sleep(5 if form == "slow transaction" else 0.1)
+            replies = connection.call("EXEC")
     epoch = taker.core.myself.config_epoch
-    assert (replies[-1] if is_transaction else replies) == [b"OK", b"OK", b"BUMPED %d" % epoch]
+    assert replies == [b"OK", b"OK", b"BUMPED %d" % epoch]
     assert owner.core.voter.voted_for(epoch) == taker.core.myself.id
     settle(world)
     assert all(node.core.slot_map.owners[slot].id == taker.core.myself.id for node in world.nodes)
@@ -149,10 +161,22 @@ def test_forced_claim_gets_a_voted_epoch(world: World, is_transaction: bool) -> 
 
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_forced_claim_without_votes_is_discarded_as_a_whole(world: World) -> None:
-    taker, owner = sorted(world.list_primaries(), key=lambda node: node.core.myself.config_epoch)
-    slot, _ = next(ranges(owner.core.myself.owned))
-    commands = [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
+    taker, _, slot = plan_forced_claim(world)
     with world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST])), taker.connect() as connection:
-        *_, bumped, executed, pong = connection.pipeline([("MULTI",), *commands, ("EXEC",), ("PING",)], 10_000)
-    assert "majority" in str(bumped) and "EXECABORT" in str(executed) and pong == b"PONG"
+        *_, executed, pong = connection.pipeline([("MULTI",), *list_forced_claim(slot), ("EXEC",), ("PING",)], 10_000)
+    assert (executed.code, pong) == ("EXECABORT", b"PONG") and "majority" in executed.message
     assert not taker.core.myself.record.slots >> slot & 1
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_other_nodes_see_no_gap_when_a_transaction_adds_a_slot_again(world: World) -> None:
+    owner, other = world.nodes[:2]
+    gaps = []
+    other.interrupt_when(lambda: other.core.slot_map.owners[SLOT] is None, lambda: gaps.append(SLOT))
+    take_by_force(owner, SLOT)
+    world.scheduler.sleep(1)
+    assert not gaps
+    with owner.connect() as connection:
+        *_, (_, read) = connection.pipeline([("MULTI",), ("CLUSTER", "DELSLOTS", SLOT), ("GET", "b"), ("EXEC",)])
+    assert read.code == "CLUSTERDOWN"
+    wait_for(world, lambda: gaps)

@@ -188,18 +188,12 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 
 def _queue_bump_epoch(server: DataNode, client: Client, command: Command, args: list[bytes]) -> bytes:
-    """Collect the votes now, because EXEC cannot wait. `redis-cli --cluster fix` sends BUMPEPOCH inside MULTI."""
-    transaction = client.transaction
-    if transaction is None or transaction.aborted or not client.config.cluster_enabled:
-        return client.queue(command, args)
-
-    def attempt() -> bytes:
-        admin.prepare_bump_epoch(server.cluster.core, server.cluster.driver.now_ms())
-        transaction.aborted = False
-        return client.queue(command, args)
-
-    client.command, transaction.aborted = command, True  # Any other end of the wait is an error.
-    return server.cluster.run_when_answered(client, args, attempt, is_queuing=True)
+    # 1. `redis-cli --cluster fix` sends DELSLOTS, ADDSLOTS and BUMPEPOCH in a transaction. 2. Only BUMPEPOCH fails.
+    # 3. This node acknowledges writes to the slot, until its old owner's higher epoch takes it back.
+    if client.config.cluster_enabled:
+        cluster = server.cluster
+        cluster.require_for_exec(client, lambda: admin.reserve_bumped_epoch(cluster.core, cluster.driver.now_ms()))
+    return client.queue(command, args)
 
 
 @node_command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",),
@@ -268,9 +262,13 @@ def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Che
     return checkpoint
 
 
-def _delete(cluster: Cluster, slots: list[int]) -> bytes:
-    with cluster.driver.changing() as core:
+def _delete(cluster: Cluster, client: Client, slots: list[int]) -> bytes:
+    # A transaction may add the slots again. Nodes that heard of the gap in between would answer CLUSTERDOWN.
+    if client.transaction is not None:
+        client.transaction.on_end = cluster.driver.apply_effects
+    with cluster.driver.changing(defers_effects=client.transaction is not None) as core:
         admin.del_slots(core, slots, cluster.driver.now_ms())
+    cluster.router.refresh()
     return OK
 
 
@@ -301,7 +299,7 @@ def del_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Sets hash slots as unbound for a node.
     Complexity: O(N) where N is the total number of hash slot arguments
     """
-    return _delete(server.cluster, _parse_slots(args[2:]))
+    return _delete(server.cluster, client, _parse_slots(args[2:]))
 
 
 @node_command("cluster|delslotsrange", arity=-4, flags=ADMIN, since="7.0.0", group=GROUP)
@@ -311,7 +309,7 @@ def del_slots_range(server: DataNode, client: Client, args: list[bytes]) -> byte
     Sets hash slot ranges as unbound for a node.
     Complexity: O(N) where N is the total number of the slots between the start slot and end slot arguments.
     """
-    return _delete(server.cluster, _parse_slot_ranges(args))
+    return _delete(server.cluster, client, _parse_slot_ranges(args))
 
 
 @node_command("cluster|flushslots", arity=2, flags=ADMIN, since="3.0.0", group=GROUP)
