@@ -32,6 +32,8 @@ class DirectoryWriter(Closeable):
         self._directory = directory
         self._unfinished = directory / ".unfinished"
         self._is_new = not directory.exists()
+        if self._is_new and directory.is_symlink():  # Its volume may not be mounted.
+            raise OperatorError(f"{directory} is a link to {directory.readlink()}, which does not exist")
         directory.mkdir(parents=True, exist_ok=True)
         with ExitStack() as stack:
             _lock_directory(directory, stack)

@@ -5,6 +5,7 @@ import secrets
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from typing import Any
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.gossip.model.slots import SlotTags
@@ -28,7 +29,7 @@ STAGING_TTL_MS = 6 * 3_600_000
 
 _PLACEHOLDER_FIELD = secrets.token_hex(16).encode()
 """Keeps a staging key in existence while all of its other fields have expired."""
-_TOPOLOGY_ERRORS = ("MOVED", "ASK", "READONLY", "TRYAGAIN")
+_TOPOLOGY_ERRORS = ("MOVED", "ASK", "READONLY", "TRYAGAIN", "UNBLOCKED", "ERR WAIT cannot be used with replica")
 _TAG_PREFIX = b"restoring-"
 _SLOT_TAGS = SlotTags(_TAG_PREFIX)
 
@@ -87,26 +88,29 @@ class KeyWriter:
         for command, reply in zip(commands, replies, strict=True):
             if (command[0], reply) == (b"SET", None) or (isinstance(reply, ResponseError) and reply.code == "BUSYKEY"):
                 raise self._describe_existing_key()
-            if isinstance(reply, ResponseError) and reply.code in _TOPOLOGY_ERRORS:
+            if isinstance(reply, ResponseError) and reply.message.startswith(_TOPOLOGY_ERRORS):
                 raise OperatorError(
-                    f"{self._connection.address} no longer serves some keys, as after a failover or a slot migration "
-                    f"({reply.message}). Only some keys have been loaded. Wait until `check` passes, and then repeat "
-                    "the command with --replace."
+                    f"{self._connection.address} no longer serves some keys, as after a failover or a slot migration. "
+                    "Only some keys have been loaded. Wait until `check` passes, and then repeat the command with "
+                    f"--replace. The node answered: {reply.message}"
                 )
             if isinstance(reply, ResponseError):
                 raise NodeRefused(self._connection.address, command_text(command[:2]), reply.message)
 
     def wait_for_replicas(self, count: int) -> None:
         """Raise OperatorError unless `count` replicas confirm the keys, as they cannot if the primary is cut off."""
-        if count and self._connection.call("WAIT", count, REPLICATION_TIMEOUT_MS, timeout_ms=CALL_TIMEOUT_MS) < count:
+        if count and self._call("WAIT", count, REPLICATION_TIMEOUT_MS) < count:
             raise OperatorError(
                 f"a replica of {self._connection.address} has not confirmed the keys, so a failover could lose them. "
                 "Run `check`, and then repeat the command with --replace."
             )
 
-    def _call(self, *args: str | bytes | int) -> object:
+    def _call(self, *args: str | bytes | int) -> Any:
         self.wait()
-        return self._connection.call(*args, timeout_ms=CALL_TIMEOUT_MS)
+        commands = [[arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]]
+        replies = self._connection.pipeline(commands, CALL_TIMEOUT_MS)
+        self._check_replies(commands, replies)
+        return replies[0]
 
     def _pipeline(self, commands: Iterator[list[bytes]]) -> None:
         while pipeline := [*itertools.islice(commands, PIPELINE_COMMANDS_MAX)]:

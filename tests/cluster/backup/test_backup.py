@@ -18,7 +18,6 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.backup import restore as restoring
 from pyredis_cluster.backup.create import Manifest, take_backup
-from pyredis_cluster.backup.records import KeyGroup
 from pyredis_cluster.backup.restore import check_files, newest_backup, restore
 from pyredis_cluster.backup.retention import delete_old
 from pyredis_cluster.backup.writer import STAGING_TTL_MS, KeyWriter
@@ -274,24 +273,24 @@ def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: st
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("elements", [1, 30_000])
+@pytest.mark.parametrize(("step", "elements"), [("send", 1), ("send", 30_000), ("wait_for_replicas", 1)])
 def test_restore_says_how_to_go_on_after_a_failover(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, elements: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, elements: int
 ) -> None:
-    intact = KeyWriter.send
+    intact = getattr(KeyWriter, step)
     with testing.LocalCluster(shards=1, replicas=1) as cluster:
         primary, replica = sorted(cluster.nodes, key=lambda node: node.call("ROLE")[0])
         seeds = [Address("127.0.0.1", primary.port)]
         primary.call("SADD", "key", *(b"member %d" % (number * 2654435761) for number in range(elements)))
         take_backup(seeds, ACCESS, tmp_path / "backup", on_progress)
 
-        def send_after_failover(writer: KeyWriter, group: KeyGroup) -> None:
+        def run_after_failover(*args: object) -> None:
             monkeypatch.undo()
             replica.call("CLUSTER", "FAILOVER")
             wait_until(lambda: primary.call("ROLE")[0] == b"slave", "the replica has taken over")
-            intact(writer, group)
+            intact(*args)
 
-        monkeypatch.setattr(KeyWriter, "send", send_after_failover)
+        monkeypatch.setattr(KeyWriter, step, run_after_failover)
         with pytest.raises(OperatorError, match=r"no longer serves some keys.*repeat the command with --replace"):
             restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)
         restore(seeds, ACCESS, tmp_path / "backup", replace=True, on_progress=on_progress)

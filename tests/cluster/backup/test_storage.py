@@ -258,3 +258,9 @@ def test_other_version_of_an_index_is_overwritten_only_with_replace(processes: P
     assert "price" in str(node.call("FT.INFO", "products"))
     assert re.search(r"products.*overwritten", succeed(*restore, "--replace"), re.DOTALL)
     assert "price" not in str(node.call("FT.INFO", "products"))
+
+
+def test_link_to_a_missing_directory_is_rejected(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(tmp_path / "unmounted")
+    with pytest.raises(OperatorError, match="unmounted, which does not exist"):
+        open_writer(tmp_path / "link")
