@@ -450,8 +450,11 @@ class ClusterCore:
 
     def _may_have_lost_slots(self) -> bool:
         """Return whether this primary could acknowledge writes that an unannounced claim would undo."""
-        has_granted = self.voter.granted_epoch > self.myself.config_epoch
-        return has_granted and self.myself.is_primary and not self.election.pause.is_active
+        return self.may_have_unseen_successor() and not self.election.pause.is_active
+
+    def may_have_unseen_successor(self) -> bool:
+        """Return whether another node may have taken this primary's slots without announcing it."""
+        return self.voter.granted_epoch > self.myself.config_epoch and self.myself.is_primary
 
     def _override_granted_epoch(self) -> bool:
         """Take an epoch above `Voter.granted_epoch` if necessary, and return whether this node may be confirmed."""

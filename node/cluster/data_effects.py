@@ -74,6 +74,9 @@ class DataEffects:
 
     def _prepare(self, pending: list[effects.Effect]) -> None:
         self._update_halt()
+        # 1. A pauses writes, and votes for B. 2. B wins, but its claim does not reach A. 3. A must not answer reads.
+        if self._core.election.pause.is_active and self._core.may_have_unseen_successor():
+            self.blocking.read_pauses.add(PausePurpose.FAILOVER)
         if _DURABILITY_CHANGED in pending:
             self.durability.apply()
 

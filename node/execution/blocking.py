@@ -61,8 +61,8 @@ class Blocking:
         self._postponed: dict[Client, None] = {}
         self._postponed_keys: dict[tuple[int, bytes], None] = {}
         """The keys, with their database numbers, whose blocked commands were due to run again during a pause."""
-        self.pauses_reads = False
-        """Whether a pause of writes applies to all commands that read data too."""
+        self.read_pauses: set[PausePurpose] = set()
+        """The pauses of writes that apply to all commands that read data too. `unpause` removes its purpose."""
         self._conditions: dict[Client, Condition] = {}
         self._wake_at_ms: int | None = None
         self._timer_moved = trio.Event()
@@ -369,6 +369,7 @@ class Blocking:
     def unpause(self, purpose: PausePurpose) -> None:
         """End one pause. Once none applies, the postponed commands run in order."""
         self.pauses.drop(purpose)
+        self.read_pauses.discard(purpose)
         self._pauses_changed()
 
     def _pauses_changed(self) -> None:
@@ -393,7 +394,7 @@ class Blocking:
     def is_paused(self, client: Client, command: Command) -> bool:
         """Return whether a pause applies to the command."""
         pauses = self.pauses
-        if self.pauses_reads and ("readonly" in command.flags or command.name in ("exec", "watch")):
+        if self.read_pauses and ("readonly" in command.flags or command.name in ("exec", "watch")):
             return pauses.active
         return pauses.active and (not pauses.writes_only or self._may_write(client, command))
 

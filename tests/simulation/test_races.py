@@ -2,6 +2,7 @@
 
 import signal
 from contextlib import ExitStack
+from functools import partial
 from random import Random
 
 import pytest
@@ -428,3 +429,27 @@ def test_restarted_primary_lists_no_keys_until_it_has_won(world: World) -> None:
         assert node.call("KEYS", "*") == [b"b"]
     settle(world)
     assert node.call("KEYS", "*") == [b"b"]
+
+
+@pytest.mark.parametrize("mode", [(), ("FORCE",)])
+@simulated(topology="cluster", shards=1, replicas=2)
+def test_paused_primary_answers_no_read_once_it_has_voted_for_its_successor(world: World, mode: tuple[str]) -> None:
+    primary, successor, _ = world.nodes
+    primary.call("SET", "k", "old")
+    with ExitStack() as stack:
+        if mode:  # The primary pauses, but no election starts.
+            with world.network.filter_datagrams(drop_kinds([Kind.MF_OFFSET, Kind.MF_CANCEL])):
+                successor.call("CLUSTER", "FAILOVER")
+                wait_for(world, lambda: primary.core.election.pause.is_active)
+                assert primary.call("GET", "k") == b"old"
+        cut_off = partial(stack.enter_context, world.partition([successor]))
+        successor.interrupt_when(lambda: successor.core.myself.is_primary, cut_off)
+        stack.enter_context(world.network.filter_datagrams(drop_kinds([Kind.MF_CANCEL])))
+        successor.call("CLUSTER", "FAILOVER", *mode)
+        wait_for(world, lambda: not successor.data.state.is_replica)
+        successor.call("SET", "k", "new")
+        assert primary.call("PING") == b"PONG"
+        with pytest.raises(NodeUnreachable):
+            primary.call("GET", "k", timeout_ms=500)
+    settle(world)
+    assert primary.data.state.is_replica and not primary.data.blocking.read_pauses

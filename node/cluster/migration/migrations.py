@@ -236,14 +236,16 @@ class Migrations:
         """Pause client writes for `duration_ms`, or until every job that paused them has resumed them."""
         self._pausing[job] = until_ms = self.context.clock.monotonic_ms + duration_ms
         # A target that believes this node to have failed serves the slots without waiting for their release.
-        self.blocking.pauses_reads |= job.exporting and self._state.is_synchronous
+        if job.exporting and self._state.is_synchronous:
+            self.blocking.read_pauses.add(PausePurpose.SLOT_MIGRATION)
         self.blocking.pause(PausePurpose.SLOT_MIGRATION, until_ms, writes_only=True)
 
     def resume_writes(self, job: Job) -> None:
         """End the write pause of `job`."""
         self._pausing.pop(job, None)
         blocking = self.blocking
-        blocking.pauses_reads &= any(other.exporting for other in self._pausing)
+        if not any(other.exporting for other in self._pausing):
+            blocking.read_pauses.discard(PausePurpose.SLOT_MIGRATION)
         if self._pausing:
             blocking.pauses.drop(PausePurpose.SLOT_MIGRATION)
             blocking.pause(PausePurpose.SLOT_MIGRATION, max(self._pausing.values()), writes_only=True)
