@@ -15,6 +15,7 @@ from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode,
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import drop_moves
+from .model.slot_set import ALL_SLOTS
 from .ownership.key_migration import ANY_SLOT
 
 SETSLOT_ON_REPLICA = "SETSLOT only with masters"
@@ -241,30 +242,26 @@ def bump_epoch(core: ClusterCore, now_ms: float) -> bool:
     Raises:
         AnswerPending: Until a majority has granted the epoch, if that needs a vote.
     """
-    if epoch := reserve_bumped_epoch(core, now_ms):
-        core.config_epoch.raise_epoch(epoch)
-    return epoch != 0
-
-
-def reserve_bumped_epoch(core: ClusterCore, now_ms: float) -> int:
-    """Return the epoch that `bump_epoch` would take now, or 0 if it would take none. Raise the same errors."""
     core.advance(now_ms)
     _require_async(core, "BUMPEPOCH can take slots from the node that has their data")
+    _require_no_handoff_or_election(core)
+    if core.config_epoch.is_highest():
+        return False
     # With all replicas gone, `cluster-allow-data-loss` makes this a way out of a cluster that has no majority.
     replicas = core.member_index.replicas_of(core.myself.id)
     if any(not node.failed and not core.detector.evidence(node) for node in replicas):
         _require_current_role(core)
-    _require_no_handoff_or_election(core)
-    if core.config_epoch.is_highest():
-        return 0
-    if not core.myself.is_primary or not core.view.has_other_copies() or core.config.allow_data_loss:
-        return core.view.max_epoch() + 1
-    epoch = core.reservation.peek_epoch(core.myself)
-    if epoch > max(node.config_epoch for node in core.nodes.values()):
-        return epoch
-    if epoch:
-        core.reservation.request_epoch(core.myself)  # Another node has overtaken it, so use it up.
-    raise AnswerPending(_NO_EPOCH)
+    if core.myself.is_primary and not core.config.allow_data_loss:
+        _take_claim_epoch(core, ALL_SLOTS)
+    else:
+        core.config_epoch.raise_epoch(core.view.max_epoch() + 1)
+    return True
+
+
+def _take_claim_epoch(core: ClusterCore, slots: int) -> None:
+    if not (epoch := core.config_epoch.request_claim_epoch(slots)):
+        raise AnswerPending(_NO_EPOCH)
+    core.config_epoch.raise_epoch(epoch)
 
 
 def set_config_epoch(core: ClusterCore, epoch: int, now_ms: float) -> None:
@@ -514,9 +511,7 @@ def _take_slot(core: ClusterCore, slot: int, *, keys: int, may_wait: bool) -> No
     has_new_epoch = outrank_unseen_claims(core, [slot], core.now_ms, may_wait=may_wait)
     # Under the same epoch, a replica without the slot's keys could be elected, and would erase their only copy.
     if is_import and not has_new_epoch and (keys or not core.config_epoch.is_highest()):
-        if not (epoch := core.config_epoch.request_claim_epoch(1 << slot)):
-            raise AnswerPending(_NO_EPOCH)
-        core.config_epoch.raise_epoch(epoch)
+        _take_claim_epoch(core, 1 << slot)
     if slot in slot_map.importing:
         core.key_migration.imported[slot] = slot_map.importing.pop(slot)
     if not keys or not slot_map.owned[slot]:

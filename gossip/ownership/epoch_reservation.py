@@ -48,12 +48,6 @@ class EpochReservation:
         Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
         competing claim on this node's slots.
         """
-        if epoch := self.peek_epoch(node):
-            del self._ballots[node]
-        return epoch
-
-    def peek_epoch(self, node: ClusterNode) -> int:
-        """Poll like `request_epoch`, but return the same epoch again until it is used or has expired."""
         self._ballots = {user: ballot for user, ballot in self._ballots.items() if self._is_useful(user, ballot)}
         self._drop_if_lost(node)
         ballot = self._ballots.get(node)
@@ -65,6 +59,7 @@ class EpochReservation:
             self._ask(node, ballot)
         if not ballot.is_won():
             return 0
+        del self._ballots[node]
         self._attempts = 0
         return ballot.epoch
 

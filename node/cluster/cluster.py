@@ -12,7 +12,7 @@ from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dro
 from pyredis_cluster.gossip.model.member import unpack_record
 
 from ..execution.blocking import Blocking
-from ..execution.client import Client
+from ..execution.client import Client, Transaction
 from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.pausing import PausePurpose
@@ -220,8 +220,8 @@ class Cluster:
             client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )
 
-    def require_for_exec(self, client: Client, check: Callable[[], object]) -> None:
-        """Make the client's EXEC wait while `check` raises AnswerPending, and fail as a whole on any other error."""
+    def run_before_exec(self, transaction: Transaction, operation: Callable[[], None]) -> None:
+        """Make EXEC first run an operation on the core. It waits on AnswerPending, and aborts on any other error."""
         clock, deadline_ms = self._context.clock, 0
 
         def is_ready() -> bool:
@@ -229,15 +229,14 @@ class Cluster:
             deadline_ms = deadline_ms or clock.monotonic_ms + self.stretch_ms(ANSWER_WAIT_MS)
             with self.driver.changing():
                 try:
-                    check()
+                    operation()
                 except AnswerPending:
                     if clock.monotonic_ms < deadline_ms:
                         return False
                     raise
             return True
 
-        assert client.transaction is not None
-        client.transaction.is_ready = is_ready
+        transaction.is_ready = is_ready
 
     def reserve_epoch(self, node_id: str) -> int:
         """Return an epoch under which the given node may claim slots of this one, or 0 if there is none yet.

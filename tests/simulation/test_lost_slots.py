@@ -180,3 +180,15 @@ def test_other_nodes_see_no_gap_when_a_transaction_adds_a_slot_again(world: Worl
         *_, (_, read) = connection.pipeline([("MULTI",), ("CLUSTER", "DELSLOTS", SLOT), ("GET", "b"), ("EXEC",)])
     assert read.code == "CLUSTERDOWN"
     wait_for(world, lambda: gaps)
+
+
+@pytest.mark.parametrize("sync_s", [0.1, 0.8])
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_forced_claim_stays_whole_if_the_disk_slows_down_during_it(world: World, sync_s: float) -> None:
+    taker, _, slot = plan_forced_claim(world)
+    disk = taker.machine.disk
+    taker.interrupt_when(lambda: taker.core.slot_map.hints, lambda: setattr(disk, "sync_s", sync_s))
+    with taker.connect() as connection:
+        *_, replies = connection.pipeline([("MULTI",), *list_forced_claim(slot), ("EXEC",)], 60_000)
+    assert disk.sync_s == sync_s
+    assert replies == [b"OK", b"OK", b"BUMPED %d" % taker.core.myself.config_epoch]

@@ -188,11 +188,18 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 
 def _queue_bump_epoch(server: DataNode, client: Client, command: Command, args: list[bytes]) -> bytes:
+    """Make EXEC take the epoch before its first command, while it can still wait or fail as a whole."""
     # 1. `redis-cli --cluster fix` sends DELSLOTS, ADDSLOTS and BUMPEPOCH in a transaction. 2. Only BUMPEPOCH fails.
     # 3. This node acknowledges writes to the slot, until its old owner's higher epoch takes it back.
+    transaction = client.transaction
+    assert transaction is not None
+
+    def bump() -> None:
+        if admin.bump_epoch(server.cluster.core, server.cluster.driver.now_ms()):
+            transaction.bumped_epoch = server.cluster.core.myself.config_epoch
+
     if client.config.cluster_enabled:
-        cluster = server.cluster
-        cluster.require_for_exec(client, lambda: admin.reserve_bumped_epoch(cluster.core, cluster.driver.now_ms()))
+        server.cluster.run_before_exec(transaction, bump)
     return client.queue(command, args)
 
 
@@ -204,7 +211,10 @@ def bump_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Advances the cluster config epoch. A primary with replicas waits for a majority's vote.
     Complexity: O(1)
     """
-    cluster = server.cluster
+    cluster, transaction = server.cluster, client.transaction
+    if transaction is not None and transaction.bumped_epoch == cluster.core.myself.config_epoch:
+        transaction.bumped_epoch = None
+        return simple(b"BUMPED %d" % cluster.core.myself.config_epoch)
 
     def attempt() -> bytes:
         is_bumped = admin.bump_epoch(cluster.core, cluster.driver.now_ms())

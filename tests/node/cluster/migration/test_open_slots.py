@@ -319,8 +319,9 @@ def test_successor_finishes_an_import_that_its_isolated_predecessor_has_claimed(
     with Connection("127.0.0.1", target.port) as link:
         cut_off = ("DEBUG", "CUT-OFF", migration.source.port, replica.port)
         replica.call("DEBUG", "CUT-OFF", target.port)
-        *replies, bumped = link.pipeline([("MULTI",), cut_off, *FORCED_CLAIM, ("EXEC",)])[-1]
-        assert replies == [b"OK"] * 3
+        link.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")  # An isolated node gets no votes.
+        *replies, bumped = link.pipeline([cut_off, ("MULTI",), *FORCED_CLAIM, ("EXEC",)])[-1]
+        assert replies == [b"OK"] * 2
         assert bumped.startswith(b"BUMPED")
     wait_until(lambda: is_primary(replica) and info(replica)["cluster_state"] == "ok", "the replica has taken over")
     with Connection("127.0.0.1", replica.port) as link:
