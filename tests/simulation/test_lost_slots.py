@@ -192,3 +192,26 @@ def test_forced_claim_stays_whole_if_the_disk_slows_down_during_it(world: World,
         *_, replies = connection.pipeline([("MULTI",), *list_forced_claim(slot), ("EXEC",)], 60_000)
     assert disk.sync_s == sync_s
     assert replies == [b"OK", b"OK", b"BUMPED %d" % taker.core.myself.config_epoch]
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_forced_claim_is_discarded_if_the_node_has_been_replaced(world: World) -> None:
+    taker, _, slot = plan_forced_claim(world)
+    (replica,) = (node for node in world.nodes if node.core.myself.primary_id == taker.core.myself.id)
+    with taker.connect() as connection:
+        connection.pipeline([("MULTI",), *list_forced_claim(slot)])
+        replica.call("CLUSTER", "FAILOVER")
+        wait_for(world, lambda: taker.data.state.is_replica)
+        with pytest.raises(NodeRefused, match=r"EXECABORT.*replica now"):
+            connection.call("EXEC")
+
+
+@simulated(topology="cluster", shards=2, replicas=1)
+def test_monitor_shows_an_exec_that_waits_for_votes_once(world: World) -> None:
+    taker, _, slot = plan_forced_claim(world)
+    with taker.connect() as monitor:
+        monitor.call("MONITOR")
+        take_by_force(taker, slot)
+        taker.call("ECHO", "end")
+        lines = monitor.pipeline([("PING",)] * 3)
+    assert [line.split(b'"')[1] for line in lines] == [b"MULTI", b"EXEC", b"ECHO"]

@@ -191,10 +191,12 @@ def _queue_bump_epoch(server: DataNode, client: Client, command: Command, args: 
     """Make EXEC take the epoch before its first command, while it can still wait or fail as a whole."""
     # 1. `redis-cli --cluster fix` sends DELSLOTS, ADDSLOTS and BUMPEPOCH in a transaction. 2. Only BUMPEPOCH fails.
     # 3. This node acknowledges writes to the slot, until its old owner's higher epoch takes it back.
-    transaction = client.transaction
+    transaction, was_replica = client.transaction, server.state.is_replica
     assert transaction is not None
 
     def bump() -> None:
+        if server.state.is_replica and not was_replica:
+            raise ClusterError("This node is a replica now")
         if admin.bump_epoch(server.cluster.core, server.cluster.driver.now_ms()):
             transaction.bumped_epoch = server.cluster.core.myself.config_epoch
 

@@ -47,7 +47,8 @@ class Monitors:
 
     def after_command(self, client: Client, command: Command, args: list[bytes], took_ns: int, reply: bytes) -> None:
         """Show other commands after they run, so that EXEC follows the transaction's commands."""
-        if client is not self._resumed and _HIDDEN.isdisjoint(command.flags):
+        is_postponed = command.name == "exec" and client.blocked is not None
+        if client is not self._resumed and not is_postponed and _HIDDEN.isdisjoint(command.flags):
             self.show(client, command, args)
 
     def show(self, client: Client, command: Command, args: list[bytes]) -> None:
