@@ -79,6 +79,7 @@ class FileLoad:
         self._keyspace = keyspace
         self._expired_before_ms = expired_before_ms
         self._may_replace = may_replace
+        self._is_cut_short = False
 
     @property
     def aux(self) -> dict[bytes, bytes]:
@@ -96,6 +97,7 @@ class FileLoad:
         while not self.reader.finished:
             data = file.read(READ_BYTES)
             if not data:
+                self._is_cut_short = True
                 self.reader.close()
             self.bytes_loaded += len(data)
             entries = self.reader.feed(data)
@@ -113,7 +115,8 @@ class FileLoad:
     def explain(self, error: Exception, message: str) -> LoadError:
         """Return the error for a failed load: a file with a valid checksum only has something that this node lacks."""
         with suppress(OSError):
-            if isinstance(error, RdbFormatError) and not verify_checksum(self._path):
+            # A checksum that has lost a final zero byte can still seem valid.
+            if isinstance(error, RdbFormatError) and (self._is_cut_short or not verify_checksum(self._path)):
                 return DamageError(self._path, 0, f"{error}. {message}")
         return LoadError(message)
 

@@ -13,6 +13,7 @@ from unittest.mock import patch
 import pytest
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.node.persistence.aof import blocks, manager
+from pyredis_cluster.node.storage.codecs.crc64 import crc64
 from pyredis_cluster.node.storage.codecs.errors import DamageError
 
 from .test_manager import DIRECTORY, INCREMENT, MANIFEST, Start, rewrite, start, write
@@ -50,6 +51,19 @@ def replaced(path: Path, data: bytes) -> Iterator[None]:
     path.write_bytes(data)
     yield
     path.write_bytes(original)
+
+
+def test_base_that_has_lost_the_final_zero_of_its_checksum_is_damaged(start: Start) -> None:
+    node = start(aof_use_rdb_preamble="yes", appendfsync="always")
+    write(node, "RPUSH", "list", "wxyz")
+    rewrite(node)
+    node.server.append_only.stop()
+    [path] = DIRECTORY.glob("*.rdb")
+    bodies = (path.read_bytes()[:-8].replace(b"wxyz", b"%04x" % number) for number in range(1 << 16))
+    body = next(body for body in bodies if crc64(body) >> 56 == 0)
+    assert body.endswith(b"\xff\xff")  # The end of the listpack looks like the end of the snapshot.
+    path.write_bytes(body + crc64(body).to_bytes(7, "little"))
+    assert load(node) is None
 
 
 @pytest.mark.parametrize("stride", [13, pytest.param(1, marks=pytest.mark.long)])
