@@ -10,6 +10,7 @@ from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.simulator.nodes.datagrams import between, drop_kinds, drop_rumors
 from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
 
@@ -227,4 +228,22 @@ def test_no_slot_is_opened_while_its_claim_would_lack_a_majority(world: World) -
     replicas[0].start()
     wait_for(world, lambda: replicas[0].is_ready and replicas[0].core.health.confirmed)
     close_slot(source, target)
+    assert target.call("GET", "b") == b"moved"
+
+
+@simulated(topology="cluster", shards=2, replicas=0)
+def test_ground_truth_finds_the_moved_keys_while_the_source_overrides_the_claim(world: World) -> None:
+    truth = Truth(world)
+    source, target = world.nodes
+    move_key(source, target)
+    with (
+        world.network.filter_datagrams(between([target], [source], drop_rumors)),
+        world.stall_exchanges([source], [target]),
+    ):
+        target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id)
+        wait_for(world, lambda: source.core.current_epoch >= target.core.myself.config_epoch)
+        assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+        assert source.core.slot_map.owners[SLOT] is source.core.myself
+    settle(world)
+    truth.check()
     assert target.call("GET", "b") == b"moved"
