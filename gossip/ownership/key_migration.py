@@ -162,6 +162,10 @@ class KeyMigration:
     def _forget_released(self) -> None:
         for slot, source in [*self.imported.items()]:
             self.imported[slot] = owner = self._view.current_primary(source)
+            # 1. The source overrides the claim, and this node gives the slot up. 2. The source hears of that claim, and
+            # releases the slot. 3. The slot would have no owner, unless this node still repeats its claim.
+            if slot in self._slot_map.importing and self._slot_map.owners[slot] is None:
+                continue
             if owner is self._myself or (owner.is_primary and not owner.record.slots >> slot & 1):
                 del self.imported[slot]
 

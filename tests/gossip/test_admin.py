@@ -351,6 +351,19 @@ def test_unconfirmed_target_imports_a_reclaimed_slot_until_it_is_confirmed() -> 
     assert core.slot_map.owners[150] is core.myself
 
 
+def test_overridden_claim_is_repeated_even_if_the_source_releases_the_slot_meanwhile() -> None:
+    bench = imported()
+    core = bench.core
+    core.health.require_confirmation()  # This delays the new claim, as a vote does.
+    core.merge(SOURCE_WITH_NEW_EPOCH)
+    released = SOURCE_SLOTS & ~(1 << 150)
+    core.merge(record(2, version=99, slots=released, config_epoch=SOURCE_WITH_NEW_EPOCH.config_epoch))
+    assert core.slot_map.owners[150] is None
+    core.confirm()
+    core.tick(NOW)
+    assert core.slot_map.owners[150] is core.myself
+
+
 def test_source_can_take_back_a_slot_that_it_has_released() -> None:
     bench = imported()
     bench.core.merge(record(2, version=2, slots=SOURCE_SLOTS & ~(1 << 150), config_epoch=2))
