@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.protocol.resp import to_args
 from pyredis_cluster.gossip.model.slots import SlotTags
 from pyredis_cluster.node.persistence.rdb.batch import batch_command
 from pyredis_cluster.node.persistence.rdb.reader import Entry
@@ -107,7 +108,7 @@ class KeyWriter:
 
     def _call(self, *args: str | bytes | int) -> Any:
         self.wait()
-        commands = [[arg if isinstance(arg, bytes) else str(arg).encode() for arg in args]]
+        commands = [to_args(args)]
         replies = self._connection.pipeline(commands, CALL_TIMEOUT_MS)
         self._check_replies(commands, replies)
         return replies[0]

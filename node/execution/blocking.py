@@ -140,7 +140,7 @@ class Blocking:
         return NO_REPLY
 
     def retry_later(self, client: Client, args: list[bytes]) -> bytes:
-        """Block the client until the next `check_conditions`, and then handle its request anew. Return `NO_REPLY`."""
+        """Block the client until the next `check_conditions`, and then handle its request again. Return `NO_REPLY`."""
 
         def retry() -> None:
             self.release(client)

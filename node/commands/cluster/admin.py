@@ -276,11 +276,13 @@ def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Che
 
 def _delete(cluster: Cluster, client: Client, slots: list[int]) -> bytes:
     # A transaction may add the slots again. Nodes that heard of the gap in between would answer CLUSTERDOWN.
-    if client.transaction is not None:
-        client.transaction.on_end = cluster.driver.apply_effects
-    with cluster.driver.changing(defers_effects=client.transaction is not None) as core:
+    transaction = client.transaction
+    if transaction is not None:
+        transaction.on_end = cluster.driver.apply_effects
+    with cluster.driver.changing(defers_effects=transaction is not None) as core:
         admin.del_slots(core, slots, cluster.driver.now_ms())
-    cluster.router.refresh()
+    if transaction is not None:  # The deferred effects would do this too late for the transaction's next command.
+        cluster.router.refresh()
     return OK
 
 
