@@ -37,13 +37,14 @@ test test-fast test-long: WORKERS := 2
 test-fast: $(BIN)/.test ## Run only the unit tests of `test` (under a minute)
 	$(PYTEST) --tier default $(FAST_TESTS) $(ARGS)
 
-test-system: $(BIN)/.test ## Run the other tests that need only Python: real processes and exhaustive variants
+test-system: $(BIN)/.test ## Run the other tests that need only Python, with real processes
 	$(PYTEST) --tier system $(ARGS)
 
 test-interop: $(BIN)/.interop ## Run the tests that need Redis, a browser, other programs or frameworks
 	$(PYTEST) --tier interop $(ARGS)
 
-test-long: $(BIN)/.interop ## Run the tests that are too slow for CI
+test-long: $(BIN)/.interop $(BIN)/.lint $(PACKAGE_LINKS) ## Run the tests that are too slow for CI, and exhaustive variants
+	$(BIN)/mypy tests/client/typed_program.py tests/client/recipes/typed_program.py
 	$(PYTEST) --tier long $(ARGS)
 
 coverage: $(BIN)/.test ## Report the line coverage of the unit tests, in pure Python
@@ -54,7 +55,6 @@ check: $(BIN)/.lint $(PACKAGE_LINKS) ## Check formatting, lint, types and import
 	$(BIN)/ruff check .
 	@$(BIN)/clang-format --dry-run -Werror $(C_SOURCES)
 	$(BIN)/mypy
-	$(BIN)/mypy tests/client/typed_program.py tests/client/recipes/typed_program.py
 	PYTHONPATH=$(dir $(PACKAGE_LINKS)) $(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/pytest tests/style -m 'not requires'
 
@@ -163,6 +163,7 @@ endif
 
 $(addprefix $(BIN)/.,test interop lint docs fuzz bench): $(BIN)/.%: $(BIN)/.runtime
 	$(PIP) --constraint constraints.txt --group $*
+	$(if $(filter interop,$*),$(PIP) --no-deps --group bullmq)
 	touch $@
 
 # Static tools see the four top-level folders as one package only through these links.
