@@ -10,4 +10,4 @@ from . import interrupts
 def write_atomically(path: Path, text: str, mode: int) -> None:
     """Replace a text file atomically, and postpone Ctrl-C until that is done."""
     with interrupts.deferred():
-        files.write_atomically(path, [text.encode("utf-8", "surrogateescape")], mode=mode)
+        files.write_atomically(path, [text.encode("utf-8", "surrogateescape")])

@@ -1,10 +1,10 @@
 """Atomic and durable file writes."""
 
 import contextlib
+import errno
 import glob
 import os
 import re
-import stat
 from collections.abc import Iterable
 from pathlib import PurePath
 from typing import Final
@@ -56,15 +56,13 @@ def write_atomically(
     path: PurePath,
     chunks: Iterable[bytes],
     *,
-    mode: int | None = None,
     temporary: PurePath | None = None,
     durable: bool = True,
     incremental_fsync: bool = False,
 ) -> None:
-    """Replace a file such that a crash or a power cut leaves either the old or the new one.
+    """Replace a file such that a crash or a power cut leaves either the old or the new one. Only its owner can read it.
 
     Args:
-        mode: The permissions. By default those of the old file, which may hold passwords, or else 0o644.
         temporary: Where to write first. It must be on the same file system. By default it is next to `path`.
         durable: Also sync the directory, so that a power cut does not bring the old file back.
         incremental_fsync: Also sync while writing, to avoid one long stall at the end.
@@ -73,10 +71,8 @@ def write_atomically(
         OSError: If writing fails. No temporary file is left behind.
     """
     temporary = temporary or path.with_name(f"temp-{HOST.getpid()}-{path.name}")
-    if mode is None:
-        mode = stat.S_IMODE(HOST.stat(path).st_mode) if HOST.exists(path) else 0o644
     try:
-        fd = HOST.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
+        fd = HOST.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
             write_all(fd, chunks, INCREMENTAL_FSYNC_BYTES if incremental_fsync else 0)
             HOST.sync_file(fd)
@@ -109,6 +105,10 @@ def sync_path(path: PurePath) -> None:
     fd = HOST.open(path, os.O_RDONLY)
     try:
         HOST.sync_file(fd)
+    except OSError as error:
+        # Some file systems cannot sync a directory (Valkey: fsyncFileDir).
+        if error.errno not in (errno.EINVAL, errno.EBADF) or HOST.is_file(path):
+            raise
     finally:
         HOST.close(fd)
 

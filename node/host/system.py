@@ -118,7 +118,7 @@ class Host:
 
     def touch(self, path: str | PurePath) -> None:
         """Create a file unless it exists. Raise OSError if it cannot be written."""
-        self.close(self.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644))
+        self.close(self.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600))
 
     def exists(self, path: str | PurePath) -> bool:
         """Return whether anything has this name. Raise OSError if that is unknown."""

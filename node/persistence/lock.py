@@ -44,7 +44,7 @@ class FileLock:
             return
         try:
             is_new = not HOST.exists(lock_path)
-            fd = HOST.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            fd = HOST.open(lock_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError:
             return
         try:

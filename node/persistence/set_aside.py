@@ -92,7 +92,7 @@ class SetAsideFiles:
         for path in files:
             for directory in (aside, aside / path.parent):
                 with suppress(FileExistsError):
-                    HOST.mkdir(directory)
+                    HOST.mkdir(directory, 0o700)
             HOST.rename(path, aside / path)
             for directory in (aside / path.parent, aside, aside.parent, path.parent):
                 sync_path(directory)

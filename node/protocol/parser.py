@@ -28,6 +28,8 @@ _ARRAY_MARK, _BULK_MARK, _ANNOTATION_MARK = b"*$#"
 _ARRAY_HEADER = re.compile(rb"\*([1-9]\d{0,8})\r\n")
 _BLANK_LINES = re.compile(rb"[ \t\r\n]*\n")
 _BULK_HEADER = re.compile(rb"\$(0|[1-9]\d{0,8})\r\n")
+_BULK_HEADER_START = re.compile(rb"(\$\d{0,19}\r?)?")
+_COMMAND_START = re.compile(rb"(\*\d{0,10}\r?|#[ -~]*\r?)?")
 
 
 class _LoginRequired(ProtocolError):
@@ -42,7 +44,8 @@ class RequestParser:
     Attributes:
         bulk_max_bytes: The value of proto-max-bulk-len.
         authenticated: If False, Redis's tighter limits for unauthenticated clients apply.
-        allows_inline: False for append-only files, in which a line outside a command must be a `#` annotation.
+        allows_inline: False for append-only files. In those, a line outside a command must be a `#` annotation,
+            and each argument must end with CRLF.
         returns_annotations: Whether each annotation is also returned among the commands, as a single argument.
     """
 
@@ -94,6 +97,13 @@ class RequestParser:
     def held_max_bytes(self) -> int:
         """An upper bound on the incomplete command's memory, allowing one eighth for over-allocation."""
         return (self.pending_bytes + ARGUMENT_OVERHEAD_BYTES * len(self._args)) * 9 // 8
+
+    def can_be_completed(self) -> bool:
+        """Return whether the input so far is the start of a valid append-only file."""
+        if self._bulk_bytes >= 0:
+            return self.error is None and self._buffer[self._bulk_bytes :] in (b"", b"\r")
+        start = _BULK_HEADER_START if self._remaining else _COMMAND_START
+        return self.error is None and start.fullmatch(self._buffer) is not None
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Consume a chunk and return the commands that it completes, each a non-empty list. O(len(data))."""
@@ -185,6 +195,8 @@ class RequestParser:
         end = position + self._bulk_bytes
         if len(self._buffer) < end + 2:
             return None
+        if not self.allows_inline and not self._buffer.startswith(b"\r\n", end):
+            raise ProtocolError("expected CRLF after an argument")
         self._add_arguments([bytes(memoryview(self._buffer)[position:end])])
         self._bulk_bytes = -1
         return end + 2

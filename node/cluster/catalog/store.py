@@ -87,5 +87,5 @@ class CatalogStore:
         if saved != self.saved:
             members = [*dict.fromkeys(members)][:2]
             data = pack((saved.catalog, (), 0, saved.epoch, saved.proposal, members))
-            write_atomically(self._path.locate(), [_checksum(data), b"\n", data], mode=0o600)
+            write_atomically(self._path.locate(), [_checksum(data), b"\n", data])
             self.saved, self._members = saved, members

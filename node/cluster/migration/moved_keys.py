@@ -82,7 +82,7 @@ class MovedKeys:
 
     @staticmethod
     def _append(move: _Move, commands: bytes) -> None:
-        fd = HOST.open(move.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+        fd = HOST.open(move.path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         try:
             HOST.truncate(fd, move.size_bytes)  # A failed write may have left a part of a command.
             write_all(fd, [commands])

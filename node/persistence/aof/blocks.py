@@ -21,6 +21,7 @@ _HEADER: Final = re.compile(MARK + rb"([0-9a-f]{1,12}):\1:([0-9a-f]{1,12}):([0-9
 _HEADER_START: Final = re.compile(MARK + rb"[0-9a-f:]{0,47}\r?")
 _HEADER_MAX_BYTES: Final = 54
 _HEADER_REMAINS: Final = re.compile(rb":[0-9a-f]+:[0-9a-f]{8}$|[^ -~]")
+_UNIX_LINE: Final = re.compile(rb"[*#][ -~]*\n")
 _PAGE_MIN_BYTES: Final = 64
 """A power cut loses aligned multiples of this size."""
 _HOLE_IN_ANNOTATIONS: Final = re.compile(rb"(?:#TS:\d+\r\n)*(?:#[\w:]*\r?)?(\0+)")
@@ -95,6 +96,9 @@ class BlockReader:
         if header := _HEADER.match(head):
             return offset + len(header[0]) + int(header[1], 16) > self.end
         return _HEADER_START.fullmatch(head) is not None
+
+    def has_unix_line_end(self, offset: int) -> bool:
+        return _UNIX_LINE.match(self._read_at(offset, _HEADER_MAX_BYTES)) is not None
 
     def has_lost_page(self, offset: int) -> bool:
         """Return whether the invalid write at `offset` has the zeros that a power cut leaves, and was not synced."""

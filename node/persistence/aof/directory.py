@@ -5,6 +5,7 @@ import errno
 import logging
 import re
 from dataclasses import replace
+from functools import partial
 from pathlib import PurePath
 from typing import Final
 
@@ -23,6 +24,9 @@ ID_AUX: Final = b"pyredis-aof-id"
 PART_AUX: Final = b"pyredis-aof-part"
 PART_SUFFIX: Final = r"\.(\d+\.base\.(rdb|aof)|\d+\.incr\.aof|inventory|synced|manifest)"
 """The pattern for what follows `appendfilename` in the names of an AOF's files."""
+
+TRIMMED_FILES_MAX: Final = 10
+_COPY_BYTES: Final = 1 << 20
 
 
 class AofFiles:
@@ -126,7 +130,7 @@ class AofFiles:
     def claim(self) -> None:
         """Create the directory durably if needed, and lock the files. Raises OSError."""
         with contextlib.suppress(FileExistsError):
-            HOST.mkdir(self.directory, 0o755)
+            HOST.mkdir(self.directory, 0o700)
         sync_path(self.directory.parent)
         self.sync_manifest()
         self.lock.acquire(self.manifest_path)
@@ -135,7 +139,7 @@ class AofFiles:
         """Move the files to a subdirectory, in place of any earlier ones, and return it. Raises OSError."""
         aside, old = self.directory / f"set-aside-{self.name}", self.manifest
         HOST.rmtree(aside, ignore_errors=True)
-        HOST.mkdir(aside)
+        HOST.mkdir(aside, 0o700)
         with contextlib.suppress(FileNotFoundError):
             HOST.unlink(inventory.locate(self.manifest_path))
         # The manifest goes first. Without it, a restart loads the RDB file.
@@ -194,9 +198,19 @@ class AofFiles:
         self._replace_manifest(self.manifest.without_history())
 
     def trim(self, entry: FileEntry, size: int) -> None:
-        """Remove a torn tail. Raises OSError."""
+        """Move a torn tail to a file of its own, because a damaged length looks the same. Raises OSError."""
+        kept = self.directory / f"trimmed-{HOST.unix_ns()}-{self.name}"
+        with HOST.open_reader(self.path(entry)) as file:
+            file.seek(size)
+            write_atomically(kept, iter(partial(file.read, _COPY_BYTES), b""))
+        log.warning("The trimmed bytes are in %s.", HOST.absolute(kept))
         HOST.truncate(self.path(entry), size)
         sync_path(self.path(entry))  # A snapshot records the new size, and would lose to a longer AOF.
+        earlier = [
+            path for path in list_matching(self.directory, rf"trimmed-\d+-{re.escape(self.name)}") if path != kept
+        ]
+        for path in earlier[: 1 - TRIMMED_FILES_MAX]:
+            HOST.unlink(path)
 
     def size(self, entry: FileEntry | None) -> int:
         """Return the file's size in bytes, or 0 if `entry` is None or the file is missing."""

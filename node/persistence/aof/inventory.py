@@ -71,7 +71,7 @@ def check(manifest_path: PurePath, manifest: Manifest) -> Inventory:
 def save_synced_size(manifest_path: PurePath, number: int, size: int) -> None:
     """Record a finished fsync. A power cut may leave an earlier record, which proves less."""
     with suppress(OSError):
-        fd = HOST.open(manifest_path.with_suffix(_SYNCED), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        fd = HOST.open(manifest_path.with_suffix(_SYNCED), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             HOST.pwrite(fd, _add_checksum(_SYNCED_FORMAT % (number, size)), 0)
         finally:

@@ -1,7 +1,8 @@
 """Load the AOF in bounded steps: the base file, then the incremental files (Redis: loadAppendOnlyFiles).
 
 An incomplete transaction is never applied. Only the last file may lack writes that were not synced. It is then
-truncated to its valid prefix. Anything else that is invalid raises DamageError.
+truncated to its valid prefix, provided that the rest can be the start of a valid write. Anything else that is invalid
+raises DamageError.
 """
 
 import contextlib
@@ -34,6 +35,10 @@ log = logging.getLogger("pyredis")
 
 BULK_MAX_BYTES: Final = 1 << 40
 """Effectively unlimited: a value that was once accepted must load, whatever proto-max-bulk-len is now."""
+
+_UNIX_LINE_ENDS: Final = (
+    "a line ends with LF instead of CRLF, as after a conversion by Git or an editor. Use the original file"
+)
 
 CommandFilter = Callable[[list[list[bytes]]], list[list[bytes]]]
 """Takes the next commands and annotations in the file's order, and returns the commands to replay."""
@@ -116,7 +121,8 @@ class AofLoad:
                 commands = _CommandReader(self._resume_stream(), entry.name, start, select=self._select, on_id=adopt_id)
                 reader = BlockReader(file, commands.applied, self._find_synced_size(entry))
                 yield from self._replay(reader, commands)
-                is_invalid = commands.is_malformed or reader.offset < reader.end
+                is_invalid = reader.offset < reader.end or not commands.can_be_completed()
+                has_unix_line_end = reader.has_unix_line_end(commands.end)
                 is_damaged = reader.end < reader.synced_size or (
                     is_invalid and not (reader.is_cut_short(commands.end) or reader.has_lost_page(commands.end))
                 )
@@ -127,6 +133,8 @@ class AofLoad:
             log.warning("Unrecoverable error reading the append only file %s: %s", entry.name, error.strerror)
             raise LoadError("Fatal error reading the append-only file, check server logs.") from error
         self._adopt_history(commands)
+        if is_invalid and has_unix_line_end:
+            raise DamageError(path, commands.applied, _UNIX_LINE_ENDS)
         if reader.size < reader.synced_size:
             remedy = f"If it was shortened on purpose, delete {self._files.name}.synced"
             raise DamageError(path, commands.applied, f"{reader.synced_size} bytes of it had been synced. {remedy}")
@@ -135,7 +143,7 @@ class AofLoad:
             if is_complete and self._saved_bytes == self.bytes_total:
                 log.warning("%s is damaged at offset %d, but the RDB file has all its writes.", path, commands.applied)
                 raise SnapshotIsLaterError
-            reason = "Bad file format" if commands.is_malformed else "Wrong checksum"
+            reason = "Wrong checksum" if commands.can_be_completed() else "Bad file format"
             raise DamageError(path, commands.applied, f"{reason} reading the append only file {entry.name}")
         if commands.applied < (size := self._files.recorded.sizes.get(entry, 0)):
             raise DamageError(path, commands.applied, self._cite_inventory(f"it had {size} bytes"))
@@ -184,6 +192,7 @@ class AofLoad:
                 return
             self.bytes_loaded += reader.offset - start
             commands.skip_headers(reader.offset - start - len(data))
+            commands.is_checked = is_block
             for index in range(0, len(data), READ_BYTES):
                 yield commands.feed(data[index : index + READ_BYTES])
             has_blocks |= is_block
@@ -259,14 +268,13 @@ class AofLoad:
             try:
                 self._files.trim(entry, valid_size)
             except OSError as error:
-                log.warning("Error truncating the AOF file %s: %s", name, error.strerror)
-            else:
-                log.warning("AOF %s loaded anyway because aof-load-truncated is enabled", name)
-                return
-        raise LoadError(
-            f"Unexpected end of file reading the append only file {name}. Run `pyredis-cluster inspect --repair` on "
-            "this node's directory, or set the 'aof-load-truncated' configuration option to yes."
-        )
+                raise LoadError(f"Error truncating the AOF file {name}: {error.strerror}") from None
+            log.warning("AOF %s loaded anyway because aof-load-truncated is enabled", name)
+        else:
+            raise LoadError(
+                f"Unexpected end of file reading the append only file {name}. Run `pyredis-cluster inspect --repair` "
+                "on this node's directory, or set the 'aof-load-truncated' configuration option to yes."
+            )
 
 
 class _CommandReader:
@@ -287,6 +295,8 @@ class _CommandReader:
         self.applied = start
         """The file offset up to which commands were applied. While a transaction is open, only a lower bound."""
         self.has_skipped = self.is_malformed = False
+        self.is_checked = False
+        """Whether the next data has passed a checksum, so that a node has written it."""
         self.count = 0
         self._history_mark: tuple[bytes, int, int] | None = None
         """From the last history annotation: the history, its journal offset and the file offset after it."""
@@ -309,6 +319,10 @@ class _CommandReader:
         if not self.in_transaction:
             self.applied = self.end
         return len(commands)
+
+    def can_be_completed(self) -> bool:
+        """Return whether the data after the last complete command, if any, is the start of a valid one."""
+        return not self.is_malformed and self._parser.can_be_completed()
 
     def skip_headers(self, size: int) -> None:
         """Account for the block headers that have been removed from the next data."""
@@ -364,18 +378,20 @@ class _CommandReader:
         return bool(self._stream.held_bytes)
 
     def _on_command_error(self, reply: bytes, name: str) -> None:
-        """Skip a failed command, as Redis does, unless the cause may lie with this node rather than the file."""
+        """Skip a failed command only if it has failed on the server that logged it too, or the operator says so."""
         if name == UNKNOWN and UNKNOWN_COMMAND.encode() in reply:
             command = reply.partition(b"'")[2].partition(b"'")[0].decode("utf-8", "backslashreplace")
             raise ReplayError(f"Unknown command '{command}' reading the append only file {self._name}")
         reason = user_data(reply[1:-2].decode(errors="replace"))
         loads_functions = name in ("function|load", "function|restore")
         may_be_local = loads_functions or is_internal_error(reply) or self._client.context.table.is_custom(name)
-        if (may_be_local or is_missing_dependency(reply)) and not self._client.config.aof_skip_failed_commands:
+        # Replicas up to 0.4.0 logged the writes that they had skipped. Redis 6 logs a script that fails after a write.
+        may_have_failed = (self.is_checked or name == "eval") and not (may_be_local or is_missing_dependency(reply))
+        if not may_have_failed and not self._client.config.aof_skip_failed_commands:
             raise ReplayError(
-                f"The command '{name}' in the append only file {self._name} failed: {reason}. Fix that error, "
-                "for example by loading the version of the module that wrote it, or set aof-skip-failed-commands to "
-                "drop such writes."
+                f"The command '{name}' in the append only file {self._name} failed: {reason}. Load the version of the "
+                "module that wrote it, or use a snapshot from the server that wrote it. To drop such writes, set "
+                "aof-skip-failed-commands."
             )
         if not self.has_skipped:
             self.has_skipped = True

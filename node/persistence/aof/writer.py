@@ -64,7 +64,7 @@ class AofWriter:
         self._source.open_backlog()
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (os.O_TRUNC if is_new else 0)
         is_blank = is_new or _is_blank(path)
-        self._fd = HOST.open(path, flags, 0o644)
+        self._fd = HOST.open(path, flags, 0o600)
         self._context = file.context
         self._journal = file.context.journal
         self._replication = file.hooks.replication
