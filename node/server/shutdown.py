@@ -1,6 +1,7 @@
 """SHUTDOWN and its signals: the failover, the wait for replicas and the final save (Redis: prepareForShutdown).
 
-No write is acknowledged once a shutdown has begun, so the replicas and the final save miss none.
+No write is acknowledged once a shutdown has begun, so the replicas and the final save miss none. A node that cannot
+save its data keeps running, or exits with status 1 if it is forced to.
 """
 
 import enum
@@ -167,11 +168,9 @@ class Shutdown:
                 self.blocking.complete(client, FAILED.encode())
 
     def _is_ready(self) -> bool:
-        if self.cluster is not None and self.context.state.is_replica and self.scripting.running is None:
-            # A primary that has just been replaced may be rewriting its AOF after a full sync.
-            is_rewriting = self.append_only.is_waiting and self.append_only.rewriting.active
-            if is_rewriting or self.cluster.is_awaited_by_primary():
-                return False
+        is_idle_replica = self.context.state.is_replica and self.scripting.running is None
+        if is_idle_replica and self.cluster is not None and self.cluster.is_awaited_by_primary():
+            return False
         offset = self.context.journal.offset
         return all(link.ack_offset >= offset for link in self.replication.primary.links.values())
 
@@ -221,17 +220,18 @@ class Shutdown:
             self._cancel()
             return False
         self._become_idle()
-        self.stop(0)
+        self.stop(0 if self.is_clean else 1)
         return True
 
     def _save(self, options: ShutdownOptions) -> bool:
         is_aof_complete = True
         self.append_only.rebuild_if_deleted()
-        if self.append_only.is_waiting and (self.append_only.rewriting.active or not self.context.state.is_replica):
+        self.append_only.finish_rebuild()
+        if self.append_only.is_waiting:
             # Until the rewrite finishes, the AOF does not contain the dataset.
             log.warning("Writing initial AOF. Exit anyway." if options.force else "Writing initial AOF, can't exit.")
             is_aof_complete = False
-        if not self.context.state.is_replica and not self.append_only.sync():
+        if not self.append_only.sync():
             log.warning("The AOF lacks the latest writes%s", ". Exit anyway." if options.force else ", can't exit.")
             is_aof_complete = False
         if not is_aof_complete and not options.force:

@@ -43,6 +43,10 @@ def test_sample_configs_are_accepted_by_the_node(path: Path, tmp_path: Path, mon
     assert ("failover" in config.shutdown_on_sigterm) is config.cluster_enabled
 
 
+def test_systemd_signals_only_the_node_and_keeps_its_files_private() -> None:
+    assert {"KillMode=mixed", "StateDirectoryMode=0700"} <= {*UNIT.read_text().splitlines()}
+
+
 def test_each_compose_node_has_its_own_name_and_volume() -> None:
     (compose,) = load_yaml(DEPLOY / "compose.yaml")
     assert compose["services"].keys() == {"apply", *compose["volumes"]}

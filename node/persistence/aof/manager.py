@@ -151,6 +151,9 @@ class AppendOnlyFile:
                 manifest = files.add_increment(manifest)
             for entry in files.manifest.increments:  # Clients are about to see what the last process never synced.
                 sync_path(files.path(entry))
+            for entry in files.manifest.files:
+                with suppress(OSError):  # Another user may own a file from Redis.
+                    HOST.chmod(files.path(entry), 0o600)
             last = manifest.increments[-1]
             self._write_to(files.path(last), last.number)
             inventory.reset_synced_size(files.manifest_path, last.number, self.size)  # It may have been shortened.
@@ -424,6 +427,15 @@ class AppendOnlyFile:
             self.state = _TRANSITIONS.move(self.state, State.FIRST_REWRITE)
             self.context.admission.add(Admission.AOF_REBUILD, CHECK_ANY, self._reject_until_rebuilt)
             self.rewriting.begin_or_schedule()
+
+    def finish_rebuild(self) -> None:
+        """Block until the rewrite that `data_replaced` has asked for ends. Try once more if it fails."""
+        if self.context.admission.has(Admission.AOF_REBUILD):
+            self.rewriting.wait()
+        if self.context.admission.has(Admission.AOF_REBUILD):
+            self.persistence.close()
+            self.rewriting.begin_or_schedule()
+            self.rewriting.wait()
 
     def has_missing_file(self) -> bool:
         """Return whether the AOF is on, but lacks a file that a restart would need. Writes would still succeed."""

@@ -159,6 +159,11 @@ class AofRewriter:
         self.scheduled = True
         self._failures = 0
 
+    def wait(self) -> None:
+        """Block until a running rewrite has ended."""
+        if self.active and (child := self._file.persistence.child):
+            child.wait()
+
     def abandon(self) -> None:
         """Cancel any running or scheduled rewrite."""
         self.scheduled = False

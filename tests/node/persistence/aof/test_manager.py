@@ -2,6 +2,7 @@
 
 import errno
 import os
+import signal
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.blocks import encode_header
+from pyredis_cluster.node.persistence.aof.directory import TRIMMED_FILES_MAX
 from pyredis_cluster.node.persistence.aof.manager import POSTPONED_MAX_MS
 from pyredis_cluster.node.server.info.info import section_fields
 from pyredis_cluster.node.storage.codecs.errors import LoadError
@@ -229,6 +231,102 @@ def test_incomplete_last_command_is_truncated(start: Start) -> None:
         start(aof_load_truncated="no")
     assert start().ask("GET", "a") == b"1"
     assert INCREMENT.read_bytes() == whole
+
+
+def test_trimmed_bytes_are_kept_in_a_bounded_number_of_files(start: Start) -> None:
+    start()
+    tails = [b"*3\r\n$3\r\nSET\r\n$999\r\n%d\r\n*1\r\n$4\r\nPING\r\n" % n for n in range(TRIMMED_FILES_MAX + 2)]
+    for tail in tails:
+        INCREMENT.write_bytes(tail)
+        start()
+    assert [path.read_bytes() for path in sorted(DIRECTORY.glob("trimmed-*"))] == tails[2:]
+
+
+def test_tail_stays_if_it_cannot_be_kept(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    start()
+    INCREMENT.write_bytes(b"*3\r\n")
+    failing(monkeypatch, "write", errno.ENOSPC)
+    with pytest.raises(LoadError, match="No space left"):
+        start()
+    assert INCREMENT.read_bytes() == b"*3\r\n"
+
+
+@pytest.mark.parametrize("checksum", ["yes", "no"])
+@pytest.mark.parametrize("line_end", [b"\n", b"\r", b"\r\r\n"])
+def test_file_with_converted_line_ends_is_refused_and_left_alone(start: Start, checksum: str, line_end: bytes) -> None:
+    write(start(aof_checksum=checksum), "SET", "a", "1")
+    INCREMENT.write_bytes(converted := INCREMENT.read_bytes().replace(b"\r\n", line_end))
+    with pytest.raises(LoadError, match="LF instead of CRLF" if line_end == b"\n" else "damaged"):
+        start(aof_checksum=checksum)
+    assert INCREMENT.read_bytes() == converted
+
+
+@pytest.mark.parametrize(
+    "tail",
+    [b"*3\n$3\nSET\n$1\na\n$1\n2\n", b"*x", b"*1\r\nx", b"*1\r\n$x", b"*1\r\n$1\r\nab", b"#\xff", b"*1\r\n$1\r\nabc"],
+)
+def test_tail_that_cannot_start_a_write_is_not_trimmed(start: Start, tail: bytes) -> None:
+    start()
+    INCREMENT.write_bytes(data := encode_command([b"SET", b"a", b"1"]) + tail)
+    with pytest.raises(LoadError, match="damaged at offset 27"):
+        start()
+    assert INCREMENT.read_bytes() == data
+
+
+@pytest.mark.parametrize("command", [b"SET a 1 LATER-OPTION", b"HSET a", b"XGROUP LATER a", b"LSET missing 0 a"])
+def test_write_of_another_server_that_fails_here_is_dropped_only_on_request(start: Start, command: bytes) -> None:
+    start()
+    INCREMENT.write_bytes(encode_command(command.split()) + encode_command([b"SET", b"b", b"1"]))
+    with pytest.raises(LoadError, match="aof-skip-failed-commands"):
+        start()
+    assert start(aof_skip_failed_commands="yes").ask("KEYS", "*") == [b"b"]
+
+
+def test_file_system_that_cannot_sync_directories_works(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    def sync_only_files(fd: int) -> None:
+        if os.path.isdir(fd):
+            raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr(HOST, "sync_file", sync_only_files)
+    write(node := start(), "SET", "a", "1")
+    rewrite(node)
+    assert b"aof_last_bgrewrite_status:ok" in node.ask("INFO", "persistence")
+    assert node.ask("SAVE") == b"OK"
+    assert start().ask("GET", "a") == b"1"
+    failing(monkeypatch, "sync_file", errno.EINVAL)
+    with pytest.raises(LoadError, match="Invalid argument"):
+        start()
+
+
+def test_files_from_redis_become_private(start: Start) -> None:
+    start()
+    INCREMENT.chmod(0o644)
+    start()
+    assert INCREMENT.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("is_child_killed", [False, True])
+def test_replica_completes_its_aof_before_it_stops(start: Start, is_child_killed: bool) -> None:
+    write(node := start(rdb_key_save_delay="20000"), "SET", "old", "1")
+    node.server.replication.follow("127.0.0.1", 1, connect=False)
+    node.server.keyspace.databases[0].put(b"synced", b"1")
+    node.server.append_only.data_replaced()
+    if is_child_killed:
+        os.kill(node.server.persistence.child.pid, signal.SIGKILL)
+    assert node.run(b"SHUTDOWN") == b""
+    assert node.server.shutdown.is_clean
+    assert start().ask("GET", "synced") == b"1"
+
+
+def test_replica_that_cannot_write_its_aof_reports_no_clean_stop(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = start()
+    node.server.replication.follow("127.0.0.1", 1, connect=False)
+    failing(monkeypatch, "rename", errno.ENOSPC)
+    node.server.append_only.data_replaced()
+    assert node.error("SHUTDOWN").startswith("ERR Errors trying to SHUTDOWN")
+    node.server.shutdown.stop = stop = Mock()
+    node.run(b"SHUTDOWN", b"FORCE")
+    stop.assert_called_once_with(1)
 
 
 def test_reload_is_rejected_after_a_write_in_the_same_transaction(start: Start) -> None:
