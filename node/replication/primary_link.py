@@ -626,7 +626,5 @@ def _report_divergence(replication: Replication, reply: bytes, name: str) -> Non
         raise PartialTransactionError(f"the replicated command '{name}' needs a library that this node lacks")
     if replication.context.table.is_custom(name):  # It may have changed a value before it failed.
         raise PartialTransactionError(f"the replicated command '{name}' failed: load the primary's module version")
-    is_read_only = config.replica_read_only or replication.context.state.is_synchronous
-    if config.cluster_enabled and is_read_only and config.replica_ignore_maxmemory:
-        # Otherwise this replica would count as an exact copy, and a failover to it would lose the write.
-        raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")
+    # Otherwise this replica would count as a copy, and a failover to it would lose the write.
+    raise ReplayError(f"the replicated command '{name}' failed, so a full sync is needed")

@@ -1,9 +1,8 @@
 """Replay a journal stream, from the primary or from an AOF, on the keyspace.
 
 A transaction is applied completely or not at all. Keys do not expire during replay, because the stream contains their
-deletions. As in Redis, a command that fails is reported and the replay continues, except on a replica in a cluster.
-A module or database that this node lacks always stops the replay, before the transaction that needs it.
-Any replica stops at an internal error, or if a custom module's command fails: it may have another module version.
+deletions. A module or database that this node lacks stops the replay before the transaction that needs it. For any
+other failure the caller decides, and a replica always stops.
 """
 
 from collections.abc import Callable

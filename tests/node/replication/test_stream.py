@@ -116,17 +116,19 @@ def test_an_open_transaction_is_neither_applied_nor_counted(make_node: Any) -> N
     assert counters(node) == (None, None)
 
 
-def test_failing_command_is_logged_and_the_stream_continues(make_node: Any, caplog: Any) -> None:
+@pytest.mark.parametrize("is_read_only", ["yes", "no"])
+@pytest.mark.parametrize("failing", [b"NOSUCH x", b"MOVE l 1 LATER-OPTION", b"INCR l", b"MULTI, NOSUCH x, EXEC"])
+def test_replica_that_cannot_apply_a_write_acknowledges_nothing_until_a_full_sync(
+    make_node: Any, caplog: Any, failing: bytes, is_read_only: str
+) -> None:
     node, link = replica(make_node)
-    with caplog.at_level("CRITICAL", "pyredis"):
-        link._on_received(
-            encode_commands([[b"NOSUCH", b"x"], [b"LPUSH", b"l", b"1"], [b"INCR", b"l"], [b"SET", b"k", b"v"]])
-        )
-    assert node.server.keyspace.databases[0].get_raw(b"k") == b"v"
-    texts = [record.getMessage() for record in caplog.records]
-    assert len(texts) == 2
-    assert "NOSUCH" in texts[0]
-    assert "after processing the command 'incr'" in texts[1]
+    node.ask("CONFIG", "SET", "replica-read-only", is_read_only)
+    link._send = send = Mock()
+    commands = b"LPUSH l 1, %b, SET k v, REPLCONF GETACK *" % failing
+    link._on_received(encode_commands([each.split() for each in commands.split(b", ")]))
+    assert "== CRITICAL ==" in caplog.text
+    assert (link.state, node.server.journal.offset, send.call_count) == (LinkState.DOWN, 0, 0)
+    assert node.server.replication.position() == ("?", -1)
 
 
 @pytest.mark.parametrize("argument", [b"*", b"7"], ids=["of Redis", "with a configEpoch"])
