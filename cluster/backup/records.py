@@ -190,7 +190,7 @@ class Snapshot:
         if reader.leftover or self.file.read(1):
             raise OperatorError(
                 f"{self.name} has more data after the end of its snapshot, at offset {reader.offset}. "
-                "If it is an append-only file, start a server on it and import that server."
+                "If it is an append-only file, give it the suffix .aof."
             )
 
     def read_number(self, name: bytes) -> int:

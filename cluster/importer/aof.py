@@ -1,4 +1,4 @@
-"""Turn AOF directories into snapshots of the data at some time, by replaying them on a node that serves no clients."""
+"""Turn AOFs into snapshots of the data at some time, by replaying them on a node that serves no clients."""
 
 import re
 import shutil
@@ -16,6 +16,7 @@ from pyredis_cluster.gossip.model.errors import CorruptedConfig, NewerConfig
 from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.config.config import ConfigFileError
 from pyredis_cluster.node.persistence.aof import inventory
+from pyredis_cluster.node.persistence.aof.directory import PART_SUFFIX
 from pyredis_cluster.node.persistence.aof.manifest import Manifest, ManifestError
 from pyredis_cluster.node.persistence.aof.writer import BEHIND_MARK, UNTIMED_MARK
 from pyredis_cluster.node.persistence.rdb.writer import CLUSTER_ID_AUX, CLUSTER_NAME_AUX, write_snapshot
@@ -116,8 +117,9 @@ def _only_deletes_metadata(args: list[bytes]) -> bool:
 class _Shard(NamedTuple):
     """What an AOF held at the cutoff. `shard_id` is "" if unknown, and `slots` has each key's database and slot."""
 
-    directory: Path
+    path: Path
     cutoff: Cutoff
+    torn_bytes: int
     shard_id: str
     config_epoch: int
     slots: set[tuple[int, int]]
@@ -125,8 +127,8 @@ class _Shard(NamedTuple):
     state: nodes_conf.SavedState
 
 
-def replay_directories(
-    directories: Sequence[Path],
+def replay_aofs(
+    paths: Sequence[Path],
     until_s: int | None,
     modules: Sequence[str],
     databases: DatabaseMap,
@@ -135,22 +137,27 @@ def replay_directories(
     *,
     allowed: Collection[Risk] = (),
 ) -> list[Snapshot]:
-    """Return a temporary snapshot for each shard's directory, and report the times that each one covers.
+    """Return a temporary snapshot for each shard's AOF, and report the times that each one covers.
+
+    Args:
+        paths: Each is a node's directory, an AOF's directory or manifest, or an AOF in a single file.
 
     Raises:
         OperatorError: If an AOF cannot be loaded, `until_s` is out of reach, or two of the AOFs overlap.
         LossRefused: If the directory of a shard is missing, or may lack writes from before `until_s`.
     """
     shards, snapshots = [], []
-    for directory in directories:
+    for path in paths:
         cutoff, file = Cutoff(until_s), stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         try:
             with open_node(modules, min(max(DATABASES, 1 + max(databases.pairs, default=0)), DATABASES_MAX)) as node:
-                shards.append(_replay(directory, cutoff, node, file))
+                shards.append(_replay(path, cutoff, node, file))
         except (CommandError, ConfigFileError, LoadError, ManifestError, OSError) as error:
-            raise OperatorError(f"cannot load the AOF in {directory}: {error}") from error
-        report(f"{directory} {cutoff.describe()}")
-        snapshots.append(Snapshot(str(directory), file, databases))
+            raise OperatorError(f"cannot load the AOF {'in' if path.is_dir() else 'file'} {path}: {error}") from error
+        report(f"{path} {cutoff.describe()}")
+        if torn_bytes := shards[-1].torn_bytes:
+            report(f"{path} ends with an incomplete write of {counted(torn_bytes, 'byte')}, which is left out")
+        snapshots.append(Snapshot(str(path), file, databases))
     if until_s is not None:
         _check_reach(shards, until_s)
     for first, second in combinations(shards, 2):
@@ -174,7 +181,7 @@ def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Lo
         if shard.cutoff.is_behind or primary_id != shard.state.my_id:
             yield Loss(
                 Risk.DATA,
-                f"{shard.directory} may lack writes from before {format_time(until_s)}, because its node has not been "
+                f"{shard.path} may lack writes from before {format_time(until_s)}, because its node has not been "
                 "a primary with an AOF ever since. If its shard has failed over since then, no AOF is certain to be "
                 "complete, and `events` shows which node was the primary at that time",
                 "Name the primary's directory",
@@ -182,19 +189,19 @@ def _find_outdated_copies(shards: Sequence[_Shard], until_s: int) -> Iterator[Lo
         elif shard.cutoff.last_s < until_s:
             yield Loss(
                 Risk.DATA,
-                f"{shard.directory} ends before {format_time(until_s)}, so it may be an outdated copy",
+                f"{shard.path} ends before {format_time(until_s)}, so it may be an outdated copy",
                 "If its shard has only been idle, write any key to that shard, and copy the directory again",
             )
         if shard.cutoff.is_untimed:
             yield Loss(
                 Risk.DATA,
-                f"{shard.directory} has no timestamps around {format_time(until_s)}, so later writes could be replayed",
+                f"{shard.path} has no timestamps around {format_time(until_s)}, so later writes could be replayed",
                 "Choose a time at which aof-timestamp-enabled was on",
             )
         if shard.cutoff.first_s == until_s:
             yield Loss(
                 Risk.DATA,
-                f"{shard.directory} was rewritten at {format_time(until_s)}, so it cannot undo a flush of that second",
+                f"{shard.path} was rewritten at {format_time(until_s)}, so it cannot undo a flush of that second",
                 "Choose a later time, or restore a backup",
             )
 
@@ -209,7 +216,7 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
         views = shard.views
         named_ids.update(view.node_id for view in views if "myself" in view.flags)
         if shard.shard_id and not views:
-            problem = f"{shard.directory} is from a cluster, but has no nodes.conf to show whether a shard is missing"
+            problem = f"{shard.path} is from a cluster, but has no nodes.conf to show whether a shard is missing"
             yield Loss(Risk.DATA, problem, "Copy the node's whole directory")
         primary_id = next((view.primary_id or view.node_id for view in views if "myself" in view.flags), None)
         for view in views:
@@ -227,26 +234,27 @@ def _find_missing_shards(shards: Sequence[_Shard], until_s: int | None) -> Itera
         yield Loss(Risk.DATA, problem, "If a shard was removed since, add a copy of its directory from before that")
 
 
-def _find_node_directory(directory: Path) -> Path:
+def _find_node_directory(path: Path) -> Path:
+    directory = path if path.is_dir() else path.parent
     return directory.resolve().parent if any(directory.glob("*.manifest")) else directory
 
 
 def _read_identity(directory: Path, base_aux: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     """Prefer the catalog beside an AOF, because the AOF's base may be older than the cluster."""
     with suppress(OSError, ValueError):
-        (path,) = _find_node_directory(directory).glob(f"*{store.SUFFIX}")
+        (path,) = directory.glob(f"*{store.SUFFIX}")
         return store.read_saved(path).catalog.identity_aux()
     return {field: base_aux.get(field, b"") for field in (CLUSTER_ID_AUX, CLUSTER_NAME_AUX)}
 
 
 def _read_saved_nodes(directory: Path) -> tuple[list[NodeView], nodes_conf.SavedState]:
-    """Return the members in the nodes.conf beside an AOF's directory, if there is exactly one, and its whole state.
+    """Return the members in the nodes.conf of a node's directory, if there is exactly one, and its whole state.
 
     The state is empty for a file of Redis.
     """
     empty = nodes_conf.SavedState("", {})
     found = []
-    for path in _find_node_directory(directory).glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
+    for path in directory.glob("*.conf"):  # `cluster-config-file` is often nodes-PORT.conf.
         with suppress(OSError, ValueError, OperatorError, CorruptedConfig, NewerConfig):
             text = path.read_text()
             if views := parse_cluster_nodes(text.rpartition("\nvars ")[0]):
@@ -260,7 +268,7 @@ def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:
     for shard in shards:
         if shard.cutoff.first_s is None or until_s < shard.cutoff.first_s:
             raise OperatorError(
-                f"{shard.directory} does not reach back to {format_time(until_s)}. Nothing was written. "
+                f"{shard.path} does not reach back to {format_time(until_s)}. Nothing was written. "
                 "Choose a later time, try another node of its shard, or restore a backup."
             )
     last_s = max(shard.cutoff.last_s for shard in shards)
@@ -273,7 +281,7 @@ def _check_reach(shards: Sequence[_Shard], until_s: int) -> None:
 
 def _reject_overlap(first: _Shard, second: _Shard) -> None:
     """Raise OperatorError if one AOF may have outdated keys of the other. An AOF does not record who owns a slot."""
-    names = f"{first.directory} and {second.directory}"
+    names = f"{first.path} and {second.path}"
     if first.shard_id and first.shard_id == second.shard_id:
         raise OperatorError(f"{names} are of the same shard. Nothing was written. Name only its primary at that time.")
     if common := first.slots & second.slots:
@@ -283,11 +291,13 @@ def _reject_overlap(first: _Shard, second: _Shard) -> None:
         )
 
 
-def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) -> _Shard:
+def _replay(path: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) -> _Shard:
     """Load an AOF up to the cutoff, and write the result as an RDB file."""
     node.config.reads_newer_rdb = True
-    with _copy_files(directory) as manifest:
-        load = ReadOnlyAof(node, manifest).create_load(cutoff.select)
+    directory = _find_node_directory(path)
+    with _copy_files(_find_aof(path)) as copy:
+        files = ReadOnlyAof(node, copy)
+        load = files.create_load(cutoff.select)
         for _ in load.steps():
             pass
         if re.fullmatch(rb"\d{1,11}", taken_s := load.aux.get(b"ctime", b"")):
@@ -297,20 +307,33 @@ def _replay(directory: Path, cutoff: Cutoff, node: DataNode, output: IO[bytes]) 
         output.writelines(write_snapshot(keyspace, aux=aux, functions=functions))
         slots = {(each.index, key_slot(key)) for each in filter(len, keyspace.databases) for key in each.keys()}  # noqa: SIM118
         epoch = node.journal.epoch
-        return _Shard(directory, cutoff, epoch.shard_id, epoch.numbers[0], slots, *_read_saved_nodes(directory))
+        saved_nodes = _read_saved_nodes(directory)
+        return _Shard(path, cutoff, files.torn_bytes, epoch.shard_id, epoch.numbers[0], slots, *saved_nodes)
+
+
+def _find_aof(path: Path) -> Path:
+    """Return the manifest, or the single file, of the AOF that the user has named."""
+    if not path.is_dir():
+        part = re.fullmatch(rf"(.*){PART_SUFFIX}", path.name)
+        if part and path.suffix != ".manifest" and path.with_name(f"{part[1]}.manifest").exists():
+            raise OperatorError(f"{path} is only a part of an AOF. Name its directory instead.")
+        return path
+    found = [*path.glob("*.manifest")] or [*path.glob("*/*.manifest")] or [*path.glob("appendonly.aof")]
+    if len(found) != 1:
+        raise OperatorError(
+            f"{path} has {len(found)} AOF manifests instead of one. "
+            "Name the directory of a node with `appendonly yes`. For a backup, use `restore`."
+        )
+    return found[0]
 
 
 @contextmanager
-def _copy_files(directory: Path) -> Iterator[Path]:
-    """Yield the manifest of a copy of an AOF, whose node may still be running."""
-    manifests = [*directory.glob("*.manifest")] or [*directory.glob("*/*.manifest")]
-    if len(manifests) != 1:
-        raise OperatorError(
-            f"{directory} has {len(manifests)} AOF manifests instead of one. "
-            "Name the directory of a node with `appendonly yes`. For a backup, use `restore`."
-        )
-    (manifest,) = manifests
+def _copy_files(manifest: Path) -> Iterator[Path]:
+    """Yield the manifest of a copy of an AOF, whose node may still be running. A single file is its own manifest."""
     with tempfile.TemporaryDirectory() as copy:
+        if manifest.suffix != ".manifest":
+            yield Path(shutil.copy(manifest, copy))
+            return
         for path in filter(Path.exists, map(manifest.with_suffix, inventory.SUFFIXES)):
             shutil.copy(path, copy)
         files = Manifest.parse(Path(shutil.copy(manifest, copy)).read_bytes()).files

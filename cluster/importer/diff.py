@@ -78,10 +78,10 @@ class Comparison:
             yield from compare(database, keys)
         yield from self._compare_libraries(merge_libraries(source))
 
-    def with_snapshot(self, snapshot: Snapshot) -> Iterator[Difference]:
-        """Compare with an RDB file. This keeps the names of its keys in memory."""
+    def with_snapshots(self, snapshots: Sequence[Snapshot]) -> Iterator[Difference]:
+        """Compare with the RDB files of all shards. This keeps the names of their keys in memory."""
         seen: dict[int, set[bytes]] = defaultdict(set)
-        for chunk in snapshot.read(in_parts=False):
+        for chunk in (chunk for snapshot in snapshots for chunk in snapshot.read(in_parts=False)):
             for database, entries, *_ in chunk.groups:
                 dumps = {key: Dump(to_payload(value), expiry_ms) for _, key, value, expiry_ms in entries}
                 seen[database].update(dumps)
@@ -90,7 +90,7 @@ class Comparison:
         for database, keys in self._scan_target():
             extra = [key for key in keys if key not in seen[database]]
             yield from self._compare(database, extra, [None] * len(extra))
-        yield from self._compare_libraries(snapshot.libraries)
+        yield from self._compare_libraries({name: code for each in snapshots for name, code in each.libraries.items()})
 
     def _scan_target(self) -> Iterator[tuple[int, list[bytes]]]:
         is_importing = any(primary.is_importing for primary in self._target.primaries)

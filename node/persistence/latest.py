@@ -50,9 +50,9 @@ class DataFiles:
 
     def __init__(self, files: AofFiles, rdb_path: PurePath) -> None:
         self._files, self._rdb_path = files, rdb_path
-        self._rdb_aux = _read_aux(rdb_path)
+        self._rdb_aux = read_aux(rdb_path)
         self._mark = _POSITION.fullmatch(self._rdb_aux.get(_POSITION_AUX, b""))
-        self._base_aux = _read_aux(files.path(files.manifest.files[0])) if files.manifest.files else {}
+        self._base_aux = read_aux(files.path(files.manifest.files[0])) if files.manifest.files else {}
 
     def are_related(self) -> bool:
         """Return False if either file shows that the other is of another node that shares the directory."""
@@ -144,7 +144,7 @@ def _checksum(files: AofFiles) -> bytes:
     return b"%d" % crc
 
 
-def _read_aux(path: PurePath) -> dict[bytes, bytes]:
+def read_aux(path: PurePath) -> dict[bytes, bytes]:
     """Return the AUX fields at the start of a snapshot, as far as they are intact."""
     aux: dict[bytes, bytes] = {}
     with (

@@ -26,6 +26,7 @@ from ...diagnostics.render import format_bytes
 from ...errors import OperatorError
 from ...importer.diff import Comparison
 from ...importer.errors import PsyncForbidden
+from ...importer.files import is_aof, open_files
 from ...importer.indexes import IndexCopier
 from ...importer.live import TRIAL_PAUSE_S, LiveImport, ShardStatus, abandon
 from ...importer.scan import scan_snapshots
@@ -91,13 +92,6 @@ def _servers_at(source: Endpoint, password: str | None) -> Servers:
     return Servers([source.address], access)
 
 
-def _open_snapshot(path: Path, databases: DatabaseMap, stack: ExitStack) -> Snapshot:
-    try:
-        return Snapshot(str(path), stack.enter_context(path.open("rb")), databases)
-    except OSError as error:
-        raise OperatorError(f"cannot read {path}: {error.strerror}") from error
-
-
 @click.command("import", short_help="Copy a running Redis, an RDB file or AOFs into the cluster.")
 @click.argument("sources", metavar="[SOURCE]...", type=source_value, nargs=-1)
 @click.option("--follow", is_flag=True, help="Keep applying the source's writes until interrupted.")
@@ -143,35 +137,33 @@ def import_command(
 ) -> None:
     """Copy SOURCE into the cluster: a Redis or Valkey server or cluster, an RDB file, or AOFs.
 
-    Name a server by its URL, and AOFs by one directory for each shard. To resume an interrupted import of a server, run
-    the command again.
+    Name a server by its URL, and AOFs by one directory or file for each shard. SOURCE can also be a directory from
+    `redis-cli --cluster backup`. To resume an interrupted import of a server, run the command again.
     """
     source = sources[0] if sources else None
-    directories = [each for each in sources if isinstance(each, Path) and each.is_dir()]
-    if len(sources) > max(1, len(directories)):
-        raise click.UsageError("only AOF directories can be imported together")
-    if (until_s is not None or modules) and not directories:
-        raise click.UsageError("--until and --module need AOF directories as SOURCE")
+    aofs = [each for each in sources if isinstance(each, Path) and is_aof(each)]
+    if len(sources) > max(1, len(aofs)):
+        raise click.UsageError("only AOFs can be imported together")
+    if (until_s is not None or modules) and not aofs:
+        raise click.UsageError("--until and --module need AOFs as SOURCE")
     if abandons == (source is not None):
         raise click.UsageError("give either SOURCE or --abandon")
     if (follow or cutover) and not isinstance(source, Endpoint):
         raise click.UsageError("--follow and --cutover need a server as SOURCE")
     if replace and not isinstance(source, Path):
-        raise click.UsageError("--replace needs an RDB file or AOF directories as SOURCE")
+        raise click.UsageError("--replace needs an RDB file or AOFs as SOURCE")
     bind()  # The C extension reads snapshots more than twice as fast.
     cluster = Servers(target.running_seeds(), target.access)
     if source is None:
         abandon(cluster)
         operator.console.print("The import has ended. The cluster may lack keys and writes of its source.")
-    elif directories:
-        from ...importer.aof import replay_directories  # It loads the whole server, which other commands do not need.
-
-        with ExitStack() as stack:
-            snapshots = replay_directories(directories, until_s, modules, databases, stack, click.echo, allowed=allowed)
-            _load(operator, snapshots, cluster, replace=replace, allowed=allowed)
     elif isinstance(source, Path):
         with ExitStack() as stack:
-            _load(operator, [_open_snapshot(source, databases, stack)], cluster, replace=replace, allowed=allowed)
+            paths = aofs or [source]
+            snapshots = open_files(
+                paths, databases, stack, click.echo, until_s=until_s, modules=modules, allowed=allowed
+            )
+            _load(operator, snapshots, cluster, replace=replace, allowed=allowed)
     else:
         with cluster.read() as layout:
             primaries = layout.primaries
@@ -286,13 +278,13 @@ def diff(
 ) -> None:
     """Compare the type, value and TTL of every key in SOURCE and in the cluster. Exits with 1 if any differ.
 
-    SOURCE is an RDB file, or the URL of a Redis or Valkey server or cluster.
+    SOURCE is a file or directory that `import` takes, or the URL of a Redis or Valkey server or cluster.
     """
     count = 0
     with ExitStack() as stack:
         comparison = Comparison(stack.enter_context(Servers(target.running_seeds(), target.access).read()))
         if isinstance(source, Path):
-            differences = comparison.with_snapshot(_open_snapshot(source, databases, stack))
+            differences = comparison.with_snapshots(open_files([source], databases, stack, click.echo))
         else:
             layout = stack.enter_context(_servers_at(source, source_password).read())
             differences = comparison.with_servers(layout, databases)

@@ -1,8 +1,9 @@
-"""`import` replays AOF directories up to a time."""
+"""`import` replays AOFs up to a time."""
 
 import re
 import shutil
-from collections.abc import Iterator
+import subprocess
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -13,7 +14,7 @@ from pyredis_cluster.backup.records import DatabaseMap
 from pyredis_cluster.client.protocol.resp import encode_command
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
-from pyredis_cluster.importer.aof import replay_directories
+from pyredis_cluster.importer.files import open_files
 from pyredis_cluster.node.persistence.aof import load
 from pyredis_cluster.node.persistence.rdb.writer import write_snapshot
 from pyredis_cluster.testing import LocalCluster
@@ -45,7 +46,7 @@ def write_aof(directory: Path, *files: str) -> Path:
 
 def replay(until_s: int | None, *directories: Path) -> dict[bytes, object]:
     with ExitStack() as stack:
-        snapshots = replay_directories(directories, until_s, (), DatabaseMap(), stack, print)
+        snapshots = open_files(directories, DatabaseMap(), stack, print, until_s=until_s)
         groups = [group for snapshot in snapshots for chunk in snapshot.read() for group in chunk.groups]
     return {key: value for group in groups for _, key, value, _ in group.entries}
 
@@ -303,3 +304,52 @@ def test_shard_that_was_removed_since_is_missed(cluster: LocalCluster, target: L
     cluster.nodes[0].call("FLUSHALL")
     flush(target)
     command("import", target, staying, "--until", after_s)
+
+
+@pytest.mark.parametrize("name", ["appendonly.aof", "copy"])
+@pytest.mark.parametrize("has_preamble", [False, True])
+def test_aof_in_a_single_file_is_replayed(tmp_path: Path, name: str, has_preamble: bool) -> None:
+    with open_node((), 1) as node:
+        node.keyspace.databases[0].put(b"early", b"1")
+        preamble = b"".join(write_snapshot(node.keyspace, aux={b"aof-preamble": b"1"}))
+    first = preamble if has_preamble else encode_command([b"SET", b"early", b"1"])
+    (tmp_path / name).write_bytes(first + encode_command([b"SET", b"colour", b"red"]))
+    for source in (tmp_path / name, *[tmp_path] * (name == "appendonly.aof")):
+        assert replay(None, source) == {b"early": b"1", b"colour": b"red"}
+
+
+def test_one_part_of_an_aof_is_rejected_but_its_manifest_is_not(tmp_path: Path) -> None:
+    directory = write_aof(tmp_path / "aof", "SET a 1")
+    assert replay(None, directory / "a.manifest") == {b"a": b"1"}
+    with pytest.raises(OperatorError, match="only a part of an AOF"):
+        replay(None, (directory / "a.1").rename(directory / "a.1.incr.aof"))
+
+
+def test_aof_with_unix_line_ends_is_rejected(tmp_path: Path) -> None:
+    file = write_aof(tmp_path / "aof", "SET a 1") / "a.1"
+    file.write_bytes(file.read_bytes().replace(b"\r\n", b"\n"))
+    for source in (file, file.parent):
+        with pytest.raises(OperatorError, match="LF instead of CRLF"):
+            replay(None, source)
+
+
+def test_torn_tail_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "a.aof").write_bytes(encode_command([b"SET", b"a", b"1"]) + b"*3\r\n")
+    assert replay(None, tmp_path / "a.aof") == {b"a": b"1"}
+    assert "incomplete write of 4 bytes" in capsys.readouterr().out
+
+
+@pytest.mark.requires("redis-cli")
+def test_backup_of_redis_cli_is_imported_only_if_complete(
+    redis_cluster_factory: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    source, target = redis_cluster_factory(shards=3, replicas=1), redis_cluster_factory(shards=2, replicas=0)
+    with ClusterClient.from_url(source.url) as client:
+        fill(client, 200)
+    address = source.url.removeprefix("redis://")
+    subprocess.run(["redis-cli", "--cluster", "backup", address, tmp_path], check=True, capture_output=True)
+    moved = (file := min(tmp_path.glob("*.rdb"))).rename(tmp_path / "from-an-earlier-backup.rdb")
+    assert "keys would be missing" in command("import", target, tmp_path, exit_code=1)
+    shutil.copy(moved, file)
+    command("import", target, tmp_path)
+    assert "200 keys compared, 0 differences" in command("diff", target, tmp_path)
