@@ -1,12 +1,25 @@
-"""Format command suggestions that the user can paste into the current shell."""
+"""How this program is started again: by a user who pastes a suggested command, or as a child process."""
 
 import os
 import shlex
 import shutil
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 PROGRAM = "pyredis-cluster"
+
+
+def add_import_path(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment in which a child finds the packages that this process finds, as through `sys.path`."""
+    try:
+        cwd = os.getcwd()
+    except FileNotFoundError:
+        cwd = os.devnull
+    # The application's directories come last, so that its own queue.py cannot hide a module that the child needs.
+    own = (Path(cwd), Path(cwd, *sys.argv[:1]).parent)
+    paths = map(str, sorted((Path(cwd, each) for each in sys.path), key=own.__contains__))
+    return {**environment, "PYTHONPATH": os.pathsep.join(paths)}
 
 
 def _shortest_invocation(program: Path) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import psutil
 
+from .._util.invocation import add_import_path
 from ..errors import LaunchError
 from ..local import processes
 from .files import LOG, PREVIOUS_LOG
@@ -27,9 +28,7 @@ def start_server(directory: Path, link: Path, settings: Mapping[str, str], serve
     (directory / LOG).touch(0o600)
     python = _find_python()
     argv = [python, *_DETACH, python, *_PROGRAM, str(directory), str(link)]
-    environment = {**os.environ, "PYREDIS_EMBEDDED_SETTINGS": json.dumps(settings)}
-    if python != sys.executable:  # The embedding program has its own options for where packages are.
-        environment["PYTHONPATH"] = os.pathsep.join(filter(os.path.isabs, sys.path))
+    environment = add_import_path(os.environ) | {"PYREDIS_EMBEDDED_SETTINGS": json.dumps(settings)}
     with suppress(psutil.NoSuchProcess):  # The application has already reaped the child.
         child = processes.spawn(argv, directory / LOG, environment, stdin=server_lock)
         processes.wait_until_gone([child], processes.STOP_TIMEOUT_S)

@@ -29,7 +29,6 @@ LINK_RENEWAL_S = 1.0
 
 def main(directory: str, link: str) -> None:
     """Serve a directory, with the settings in the environment. `link` is the short alias that users may create."""
-    os.umask(0o077)
     # systemd signals all processes of a service at once, but the application may still have writes to finish.
     signal.pthread_sigmask(signal.SIG_SETMASK, (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT))
     for number in (signal.SIGALRM, signal.SIGCHLD):  # The opener may have ignored them.

@@ -12,7 +12,7 @@ import re
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from copy import copy
 from io import FileIO
 from pathlib import Path
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from .._util.invocation import add_import_path
 from ..errors import OperatorError
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
             from . import cluster, mocked_time, sentinel, supervisor  # noqa: F401
             from .sweep import pytest_item  # noqa: F401
 
-            supervisor.environment = dict(os.environ)
+            supervisor.environment = add_import_path(os.environ)
 
 
 def _read_options(config: pytest.Config) -> dict[str, Any]:
@@ -219,7 +220,7 @@ def _read_standalone_options(request: pytest.FixtureRequest, client_class: type)
     from redis.backoff import NoBackoff
 
     retry = copy(inspect.signature(client_class).parameters["retry"].default)
-    if retry is not None and _sweep in request.node.stash:
+    if _sweep in request.node.stash:
         retry._backoff = NoBackoff()
     return {**_read_client_options(request), "retry": retry}
 
@@ -316,16 +317,10 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> None:
         item.stash[_timeout_settings] = settings
 
 
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
-    if _sweep not in item.stash:
-        yield
-        return
-    try:
-        with item.stash[_sweep].sweep.watching():
-            outcome = yield
-    except BaseException as error:  # The test's own exception is in `outcome`, and is not raised here.
-        outcome.force_exception(error)
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    with item.stash[_sweep].sweep.watching() if _sweep in item.stash else nullcontext():
+        return (yield)
 
 
 pytest_runtest_setup = pytest_runtest_teardown = pytest_runtest_call
@@ -384,9 +379,9 @@ def _fail(report: pytest.TestReport, title: str, text: str) -> None:
         report.sections.append((title, text))
 
 
-@pytest.hookimpl(hookwrapper=True)  # older versions of pytest lack `wrapper=True`
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
-    report: pytest.TestReport = (yield).get_result()
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
     used = _find_used(item)
     if report.when == "call":
         for each in used:
@@ -405,3 +400,4 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
         for each in used:
             with suppress(OperatorError):  # An exception here would end the whole run.
                 report.sections.append((repr(each), each.describe()))
+    return report

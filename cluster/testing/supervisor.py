@@ -23,6 +23,7 @@ from io import BytesIO
 from pickle import Pickler, Unpickler
 from typing import TYPE_CHECKING, Any, ClassVar, cast
 
+from .._util.invocation import add_import_path
 from ..errors import LaunchError, OperatorError
 
 if TYPE_CHECKING:
@@ -34,7 +35,7 @@ _READY_TIMEOUT_S = 60.0
 _READ_BYTES = 65_536
 _PROGRAM = (sys.executable, "-P", "-m", "pyredis_cluster.testing.supervisor_main")
 
-environment = dict(os.environ)
+environment = add_import_path(os.environ)
 """The environment of the supervisor and the nodes. The plugin takes it again before the first test."""
 
 

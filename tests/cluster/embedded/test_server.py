@@ -7,6 +7,8 @@ import signal
 import stat
 import subprocess
 import sys
+import sysconfig
+import venv
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -25,6 +27,7 @@ from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.testing import LocalNode
 
 from tests.support.processes import Processes, wait_until
+from tests.support.requirements import ROOT
 
 pytestmark = pytest.mark.system
 
@@ -186,6 +189,17 @@ def test_server_outlasts_the_signal_that_stops_its_service(tmp_path: Path) -> No
 def test_server_starts_from_a_program_that_embeds_python(tmp_path: Path, executable: str) -> None:
     with program(f"sys.executable = {executable!r}\nwith EmbeddedServer('.') as it: incr(it)", tmp_path) as host:
         assert host.stdout.read() == "1\n"
+
+
+def test_server_starts_if_the_package_is_found_only_through_sys_path(tmp_path: Path) -> None:
+    venv.create(tmp_path / "empty", symlinks=True)
+    (package := tmp_path / "vendor/pyredis_cluster").mkdir(parents=True)
+    for path in [*ROOT.glob("cluster/*"), ROOT / "node", ROOT / "gossip", ROOT / "client"]:
+        (package / path.name).symlink_to(path)
+    (tmp_path / "sortedcontainers.py").write_text("raise SystemExit('the server imports a module of the application')")
+    code = f"import sys; sys.path += ['vendor', {sysconfig.get_path('purelib')!r}]{PREAMBLE}"
+    command = [tmp_path / "empty/bin/python", "-c", code + "with EmbeddedServer('data') as it: incr(it)"]
+    assert subprocess.check_output(command, cwd=tmp_path, text=True) == "1\n"
 
 
 def test_planted_directory_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
