@@ -8,8 +8,9 @@ launcher=
 port=${1:?Usage: start-node.sh PORT [--DIRECTIVE VALUE]...}
 shift
 
-# The password goes through standard input, because every user can read a command line. Each byte is escaped.
-password=$(tr -d '\r\n' </etc/pyredis/default.password | od -An -v -tx1 | tr -d '\n' | sed 's/ /\\x/g')
+# The password goes through standard input, because every user can read a command line. Each byte is escaped,
+# and a byte order mark is dropped, as `apply` drops it.
+password=$(tr -d '\r\n' </etc/pyredis/default.password | od -An -v -tx1 | tr -d '\n' | sed 's/^ ef bb bf//; s/ /\\x/g')
 : "${password:?/etc/pyredis/default.password is empty or missing}"
 # install.sh may point this link to another release at any time.
 release=$(readlink -f /opt/pyredis)

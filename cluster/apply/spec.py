@@ -92,7 +92,7 @@ def read_contact(path: Path, user: str) -> Contact:
 @contextmanager
 def _reading(path: Path) -> Iterator[dict[str, Any]]:
     try:
-        yield tomllib.loads(path.read_text(encoding="utf-8"))
+        yield tomllib.loads(path.read_text(encoding="utf-8-sig"))
     except OSError as error:
         raise PlanError(f"cannot read {path}: {error.strerror}") from None
     except (ValueError, PlanError) as error:
@@ -219,7 +219,7 @@ class _Parser:
                 secret = os.environ.get(source)
             case {"file": str(source), **others} if not others:
                 try:
-                    secret = (self._directory / source).read_text(encoding="utf-8").rstrip("\r\n")
+                    secret = (self._directory / source).read_text(encoding="utf-8-sig").rstrip("\r\n")
                 except (OSError, ValueError) as error:
                     raise PlanError(f"{key}: cannot read {source}: {getattr(error, 'strerror', 'not UTF-8')}") from None
             case _:

@@ -11,6 +11,7 @@ from pyredis_cluster.gossip.state.rate_limit import RateLimit
 
 from ..config.config import Config
 from ..config.kinds import ConfigError
+from ..config.text import split_lines
 from ..host.system import HOST
 from ..networking.listeners import ListenError
 
@@ -89,7 +90,7 @@ def read_secrets(secret: str, path: str) -> list[bytes]:
         raise ConfigError("The path in cluster-secret-file must not contain a null byte")
     if path:
         try:
-            lines = HOST.read_file(path).split(b"\n")
+            lines = split_lines(HOST.read_file(path))
         except OSError as error:
             raise ConfigError(f"Can't read cluster-secret-file {path}: {error.strerror}") from None
         found = [line.strip() for line in lines if line.strip()]

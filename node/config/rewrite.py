@@ -12,7 +12,7 @@ from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.quoting import quote_if_needed, split_args
 from .kinds import Directive, quote_text
-from .text import strip_line
+from .text import split_lines, strip_line
 
 if TYPE_CHECKING:
     from .config import Config
@@ -31,7 +31,7 @@ class _ConfigFile:
         self.lines: list[bytes] = []
         self.positions: dict[str, list[int]] = {}
         self.signed = False
-        for raw in content.split(b"\n") if content else []:
+        for raw in split_lines(content) if content else []:
             line = strip_line(raw)
             if not line or line.startswith(b"#"):
                 self.signed = self.signed or line == SIGNATURE

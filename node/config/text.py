@@ -1,4 +1,4 @@
-"""Conversion of redis-server's command-line options to config file lines."""
+"""Conversion of files and of redis-server's command-line options to config lines."""
 
 import re
 from collections.abc import Sequence
@@ -54,6 +54,11 @@ def argv_to_lines(args: Sequence[str]) -> tuple[list[bytes], bool]:
             lines[-1] += quote(raw) + b" "
             complete = True
     return [bytes(line) for line in lines], from_stdin
+
+
+def split_lines(content: bytes) -> list[bytes]:
+    """Split a file that a person has saved, and that may therefore start with a byte order mark."""
+    return content.decode("utf-8-sig", "surrogateescape").encode("utf-8", "surrogateescape").split(b"\n")
 
 
 def strip_line(raw: bytes) -> bytes:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from pyredis_cluster.admin.catalog import APPLY_ENTRIES
 from pyredis_cluster.node.config.kinds import Directive, Flags
+from pyredis_cluster.node.config.redis_modules import REDIS_MODULES
 from pyredis_cluster.node.config.table import DIRECTIVES, OBSERVABILITY
 
 NODE = Path(__file__).parents[2] / "node"
@@ -55,5 +56,7 @@ def test_directive_is_implemented_or_marked_unsupported(directive: Directive) ->
 
 def test_reference_has_the_meaning_default_and_unit_of_every_directive() -> None:
     page = "\n".join(runpy.run_path(str(NODE.parent / "scripts/directives_page.py"))["directives_page"]())
-    assert all(f"### {directive.name}\n" in page for directive in DIRECTIVES)
+    entries = {each.name: f"### {each.name}\n" for each in DIRECTIVES}
+    entries |= {each.name: f"`{each.name}`" for each in REDIS_MODULES}
+    assert [name for name, entry in entries.items() if entry not in page] == []
     assert "Default: `2000` · Unit: milliseconds" in page.partition("### cluster-node-timeout")[2].partition("###")[0]

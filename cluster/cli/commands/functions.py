@@ -40,12 +40,12 @@ def _ask(operator: Operator, topology: Topology, *args: str | bytes) -> tuple[di
 
 
 @functions.command()
-@click.argument("file", type=click.File("rb"))
+@click.argument("file", type=click.File(encoding="utf-8-sig", errors="surrogateescape"))
 @click.option("--replace", is_flag=True, help="Replace an existing library with the same name.")
 @with_target
-def load(operator: Operator, target: Target, file: IO[bytes], replace: bool) -> None:
+def load(operator: Operator, target: Target, file: IO[str], replace: bool) -> None:
     """Load the library in FILE on every primary. Use `-` to read from standard input."""
-    code = file.read()
+    code = file.read().encode("utf-8", "surrogateescape")
     with target.read(allow_standalone=True) as topology:
         words = ("FUNCTION", "LOAD", "REPLACE") if replace else ("FUNCTION", "LOAD")
         replies, failures = _ask(operator, topology, *words, code)

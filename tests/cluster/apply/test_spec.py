@@ -56,6 +56,13 @@ def test_secrets_are_read_but_not_stored_with_the_layout(tmp_path: Path, monkeyp
     assert "two" not in spec.encode()
 
 
+def test_byte_order_mark_is_part_of_neither_the_file_nor_a_password(tmp_path: Path) -> None:
+    (tmp_path / "secret").write_text("example\r\n", "utf-8-sig")
+    path = write(tmp_path, {"settings": '{ requirepass = { file = "secret" } }'})
+    path.write_text(path.read_text(), "utf-8-sig")
+    assert read_spec(path).entries == {"requirepass": "example"}
+
+
 def test_watcher_reads_only_what_it_needs_to_log_in(tmp_path: Path) -> None:
     values = {"shards": "0", "settings.maxmemory": '"much"', "users.app.password": '{ file = "missing" }'}
     contact = read_contact(write(tmp_path, values | {"users.admin": '{ password = "one", rules = "" }'}), "admin")

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from pyredis_cluster.node.cluster.secret import read_secrets
 from pyredis_cluster.node.config.config import Config, ConfigFileError
 from pyredis_cluster.node.config.kinds import BufferLimit, ConfigError, Flags
 from pyredis_cluster.node.config.rewrite import rewrite
@@ -21,6 +22,17 @@ def load(tmp_path: Path, text: str, *args: str) -> Config:
     config = Config()
     config.load_args([str(path), *args])
     return config
+
+
+def test_byte_order_mark_is_not_part_of_any_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, text in {"1.inc": "hz 20", "2.inc": "timeout 5", "secret": "example\r\n"}.items():
+        (tmp_path / name).write_text(text, "utf-8-sig")
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("port 1".encode("utf-8-sig"))))
+    config = load(tmp_path, f"\ufeffmaxmemory 100mb\r\ninclude {tmp_path}/*.inc\r\n", "-")
+    assert (config.maxmemory, config.hz, config.timeout, config.port) == (100 << 20, 20, 5, 1)
+    rewrite(config, config.path)
+    assert (tmp_path / "redis.conf").read_text().startswith("maxmemory 100mb\n")
+    assert read_secrets("", str(tmp_path / "secret")) == [b"example"]
 
 
 def set_error(config: Config, **values: str) -> str:

@@ -65,11 +65,9 @@ def test_ignored_directive_is_logged_once(caplog: pytest.LogCaptureFixture) -> N
 @pytest.mark.parametrize(
     ("name", "stock", "other"),
     [
-        ("dual-channel-replication-enabled", "no", "yes"),
         ("rdb-version-check", "strict", "relaxed"),
-        ("array-slice-size", "4096", "1024"),
-        ("array-sparse-kmax", "10", "0"),
-        ("array-sparse-kmin", "5", "0"),
+        ("ts-duplicate-policy", "block", "last"),
+        ("bf-error-rate", "0.01", "0.001"),
     ],
 )
 def test_stock_line_for_a_missing_feature_loads_only_unchanged(
@@ -78,6 +76,20 @@ def test_stock_line_for_a_missing_feature_loads_only_unchanged(
     assert load(tmp_path, f"{name} {stock}\n").text(name) == stock
     with pytest.raises(ConfigFileError, match=f"'{name}' is not supported"):
         load(tmp_path, f"{name} {other}\n")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("search-workers 4", "search-fork-gc-run-interval 60", "search.reader-threads 8", "ts-num-threads 2"),
+        *("dual-channel-replication-enabled yes", "array-slice-size 1024", "tls-session-cache-size 5000"),
+    ],
+)
+def test_tuning_that_changes_no_result_loads_with_a_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, line: str
+) -> None:
+    load(tmp_path, line).warn_of_ignored()
+    assert caplog.text.endswith(f": {line.split()[0]}\n")
 
 
 def test_tuning_of_newer_servers_is_logged_and_valkeys_stays_out_of_config_get(
