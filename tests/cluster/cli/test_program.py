@@ -171,3 +171,18 @@ def test_bash_completes_commands_and_options() -> None:
     """
     output = subprocess.check_output(["bash", "-c", script], timeout=TIMEOUT_S)
     assert output.split() == [b"rebalance", b"--foreground"]
+
+
+def test_only_the_owner_can_read_any_file_or_directory(tmp_path: Path) -> None:
+    previous = os.umask(0o022)
+    create = ("create", "--port", 0, "--nodes", 1, "--set", "appendonly=yes")
+    try:
+        for args in (create, ("call", "SET", "a", 1), ("call", "SAVE"), ("backup", "backups/first")):
+            status, output = finish(start(*args, cwd=tmp_path))
+            assert status == 0, output
+    finally:
+        finish(start("stop", cwd=tmp_path))
+        os.umask(previous)
+    modes = {path: path.stat().st_mode & 0o777 for path in tmp_path.rglob("*")}
+    assert {".aof", ".rdb", ".log", ".conf", ".json"} <= {path.suffix for path in modes}
+    assert modes == {path: 0o700 if path.is_dir() else 0o600 for path in modes}
