@@ -2,6 +2,7 @@
 
 import gc
 import logging
+import os
 import sys
 from collections.abc import Callable
 
@@ -11,13 +12,7 @@ from .commands.table import discover, discover_dataless
 from .config.config import Config, ConfigFileError
 from .host import internal_errors, log_texts
 from .host.allocated import MeasuredImports
-from .host.memory import (
-    container_limit_bytes,
-    disable_huge_pages,
-    system_memory_bytes,
-    warn_of_container_limit,
-    warn_of_overcommit,
-)
+from .host.memory import disable_huge_pages, system_memory_bytes, warn_of_overcommit
 from .networking.listeners import ListenError, listen, require_free_client_ports
 from .server.base import Server
 from .server.data_node import DataNode
@@ -25,6 +20,7 @@ from .server.dataless import RelayServer, SentinelServer
 from .server.metrics.server import MetricsServer
 from .server.process.affinity import set_cpu_affinity
 from .server.process.banner import show_banner
+from .server.process.container import ContainerLimits
 from .server.process.crash_log import CrashLog
 from .server.process.log_handlers import configure_logging
 from .server.process.open_files import OpenFilesError, watch_open_files
@@ -105,9 +101,7 @@ def _configure_memory(node: DataNode) -> None:
     node.modules.on_change.append(update_garbage_collection)
     heap.enable()
     warn_of_overcommit()
-    system_memory_bytes(), container_limit_bytes()  # Cached, so that INFO needs no free descriptor.
-    if not node.config.maxmemory:
-        warn_of_container_limit()
+    system_memory_bytes()  # Cached, so that INFO needs no free descriptor.
 
 
 async def _serve(server: Server, supervision: Supervision, on_ready: Callable[[Server], None] | None) -> int:
@@ -141,6 +135,7 @@ def main(argv: list[str] | None = None) -> None:
 
 def run_node(config: Config, on_ready: Callable[[Server], None] | None = None) -> None:
     """Run a node and exit the process. `on_ready` is called once the data is loaded, and may raise LoadError."""
+    os.umask(0o077)  # This also covers the log, and the files of modules.
     supervision = Supervision(config)
     supervision.detach()
     configure_logging(config)
@@ -152,7 +147,9 @@ def run_node(config: Config, on_ready: Callable[[Server], None] | None = None) -
     try:
         watch_open_files(config)
         _require_free_ports(config)
+        container = ContainerLimits(config)
         server = create_server(config)
+        server.cron.append(container.cron)
         _configure_process(server, supervision)
         status = trio.run(_serve, server, supervision, on_ready, strict_exception_groups=True)
     except ConfigFileError as error:

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from pyredis_cluster.node.config.config import Config
-from pyredis_cluster.node.config.kinds import Directive, Enum, Flags, Int, Memory, format_memory
+from pyredis_cluster.node.config.kinds import Automatic, Directive, Enum, Flags, Int, Memory, format_memory
+from pyredis_cluster.node.config.redis_modules import FIXED, TUNING
 from pyredis_cluster.node.config.table import PORT_MAX, is_shared
 from pyredis_cluster.node.main import create_server
 
@@ -58,6 +59,11 @@ def directives_page() -> Iterator[str]:
                 raise ValueError(f"Add the unit of {name} to {MEANINGS}")
             unit, meaning = ("", entry) if isinstance(entry, str) else entry
             yield f"\n### {name}\n\n{meaning}\n\n{' · '.join(_list_facts(directive, unit))}"
+    yield "\n## Directives of Redis's and Valkey's modules"
+    tuning = [f"`{remaining.pop(name).name}`" for name in TUNING]
+    yield f"\nThese tune mechanisms that the built-in modules lack, so any value is ignored: {', '.join(tuning)}."
+    fixed = [f"`{remaining.pop(name).name}` ({value or 'empty'})" for name, value in FIXED.items()]
+    yield f"\nThese would change results, so only the default is accepted: {', '.join(fixed)}."
     if remaining:
         raise ValueError(f"Add the meaning of {', '.join(remaining)} to {MEANINGS}")
 
@@ -65,7 +71,10 @@ def directives_page() -> Iterator[str]:
 def _list_facts(directive: Directive, unit: str) -> Iterator[str]:
     default = directive.text(directive.default) if directive.name != "dir" else "."
     if isinstance(directive, Memory):
-        default, unit = format_memory(directive.default), "bytes"
+        default, unit = (
+            "auto" if isinstance(directive.default, Automatic) else format_memory(directive.default),
+            "bytes",
+        )
     yield f"Default: `{default}`" if default else "Default: empty"
     if unit:
         yield f"Unit: {unit}"

@@ -17,9 +17,9 @@ from ..protocol.arguments.glob import matches
 from ..protocol.errors import CommandError, LoadingError, SyntaxError_, as_text
 from ..protocol.quoting import split_args
 from ..version import REDIS_VERSION
-from .kinds import ConfigError, Directive, Flags, quote_argument
+from .kinds import Automatic, ConfigError, Directive, Flags, quote_argument
 from .table import DEPRECATED, DIRECTIVES, REDIS_MODULE_NAMES, SECRET_LINES, by_name, is_of_module, is_shared
-from .text import argv_to_lines, strip_line
+from .text import argv_to_lines, split_lines, strip_line
 
 log = logging.getLogger("pyredis")
 
@@ -81,6 +81,8 @@ class Config:
         """The file names and import paths of the `loadmodule` lines, and of later MODULE LOAD commands."""
         self.reads_newer_rdb = False
         """Not a directive, because a node must accept no payload that its replicas would reject."""
+        self.container_limit_bytes = 0
+        """The memory limit of the node's cgroup, or 0."""
         self.is_sentinel = False
         self.sentinel_lines: list[SentinelLine] = []
         self._module_lines: list[tuple[int, bytes]] = []
@@ -121,10 +123,10 @@ class Config:
             self.is_sentinel = True
             self._set_values({"port": str(SENTINEL_PORT), "protected_mode": "no"})
             args = [arg for arg in args if arg != "--sentinel"]
-        content = b""
+        lines = []
         if args and not args[0].startswith("-"):
             self.path = PurePath(args[0])
-            content = self._read(args[0])
+            lines = self._read(args[0])
             args = args[1:]
         elif not args:
             return
@@ -133,14 +135,14 @@ class Config:
         except ConfigError as error:
             raise ConfigFileError(str(error)) from None
         if from_stdin:
-            content += sys.stdin.buffer.read()
-        self._load((content + b"\n" + b"\n".join(options)).split(b"\n"))
+            lines += split_lines(sys.stdin.buffer.read())
+        self._load([*(lines or [b""]), *options])  # As in Redis, the first option is never line 1.
 
     @staticmethod
-    def _read(path: str) -> bytes:
+    def _read(path: str) -> list[bytes]:
         paths = sorted(HOST.glob(path)) if any(mark in path for mark in "*?[") else [path]
         try:
-            return b"".join(HOST.read_file(name) for name in paths)
+            return [line for name in paths for line in split_lines(HOST.read_file(name))]
         except OSError as error:
             text = f"Fatal error, can't open config file '{error.filename}': {error.strerror}"
             raise ConfigFileError(text) from None
@@ -209,7 +211,7 @@ class Config:
         elif name == "include" and len(args) == 1:
             if depth >= INCLUDE_DEPTH_MAX:
                 raise ConfigError("include files are nested too deeply")
-            self._apply_lines(self._read(args[0]).split(b"\n"), depth + 1)
+            self._apply_lines(self._read(args[0]), depth + 1)
         elif name == "rename-command" and len(args) == 2:
             self.renames.append((args[0], args[1]))
         elif name == "user" and args:
@@ -353,6 +355,13 @@ class Config:
             changes[directive] = value
         self._change(changes)
 
+    def assign(self, name: str, value: Any) -> None:
+        """Set a parsed value, or raise CommandError if a listener rejects it."""
+        directive = self.table[name]
+        if (old := getattr(self, directive.attribute)) is not value:
+            setattr(self, directive.attribute, directive.effect(value))
+            self._notify(dict.fromkeys(self._listeners.get(name, ()), name), {directive: old})
+
     def set_pairs(self, args: Sequence[str], *, protected: bool = True, loading: bool = False) -> None:
         """Like `set`, but take alternating names and values, and reject duplicates."""
         if len(args) % 2:
@@ -376,6 +385,8 @@ class Config:
                 value = self._parse(directive, text.split(" ") if directive.takes_many else [text])
             except ConfigError as error:
                 raise CommandError(f"Invalid value for '{name}': {error}") from None
+            if isinstance(value, Automatic):
+                raise CommandError(f"'{name} auto' is each node's default. To return to it, use `config unset`")
             if Flags.REJECTED in directive.flags and value != directive.default:
                 raise CommandError(f"'{name}' is not supported")
             parsed[directive.name] = directive.text(min(max(value, HZ_MIN), HZ_MAX) if name == "hz" else value)

@@ -199,13 +199,27 @@ class Octal(Int):
         return f"{value:o}"
 
 
+class Automatic(int):
+    """A size that the node has derived from its cgroup. Its name in a config file and in CONFIG SET is `auto`."""
+
+
 class Memory(Int):
-    """A size such as `100mb`, stored in bytes."""
+    """A size such as `100mb`, stored in bytes. If the default is `Automatic`, the size can also be `auto`."""
 
     format_error = "argument must be a memory value"
 
     def read(self, text: str) -> int | None:
         return parse_memory(text)
+
+    def parse(self, args: Sequence[str], current: Any) -> int:
+        if isinstance(self.default, Automatic) and args[0].lower() == "auto":
+            return current if isinstance(current, Automatic) else self.default
+        return super().parse(args, current)
+
+    def lines(self, value: Any) -> list[tuple[str, bool]]:
+        if isinstance(self.default, Automatic):
+            return [] if isinstance(value, Automatic) else [(f"{self.name} {self.file_text(value)}", True)]
+        return super().lines(value)
 
     def file_text(self, value: Any) -> str:
         return format_memory(value)

@@ -1,7 +1,8 @@
 """The table of redis.conf directives, with the kind, default, range and flags of each.
 
 Names and defaults are those of Redis 8.8, except for EXTENSIONS, cluster-node-timeout (2 s instead of 15),
-activedefrag (on with the C extension) and active-defrag-ignore-bytes (4 MB instead of 100).
+activedefrag (on with the C extension), active-defrag-ignore-bytes (4 MB instead of 100), and maxmemory and
+maxmemory-clients (derived from the cgroup).
 
 A directive that is not implemented is flagged IGNORED or REJECTED. `tests/style/test_directives.py` checks that some
 code reads each of the others.
@@ -19,6 +20,7 @@ from ..protocol.arguments.numbers import INT_MAX
 from .kinds import (
     LONG_MAX,
     ULONG_MAX,
+    Automatic,
     Bool,
     ConfigError,
     Directive,
@@ -32,6 +34,7 @@ from .kinds import (
     WordSet,
     parse_cpu_list,
 )
+from .redis_modules import REDIS_MODULES
 from .special import SPECIAL, Addresses, Databases, check_address
 
 IMMUTABLE, SENSITIVE, PROTECTED = Flags.IMMUTABLE, Flags.SENSITIVE, Flags.PROTECTED
@@ -159,7 +162,7 @@ NETWORK: tuple[Directive, ...] = (
     Bool("protected-mode", True),
     Int("timeout", 0, 0, INT_MAX),
     Int("maxclients", 10000, 1, UINT_MAX),
-    MemoryOrPercent("maxmemory-clients", 0, -100, LONG_MAX),
+    MemoryOrPercent("maxmemory-clients", Automatic(0), -100, LONG_MAX),
     Memory("client-query-buffer-limit", 1 << 30, 1 << 20, LONG_MAX),
     Memory("proto-max-bulk-len", 512 << 20, 1 << 20, LONG_MAX),
     Int("tracking-table-max-keys", 1000000, 0, LONG_MAX),
@@ -175,7 +178,7 @@ TLS: tuple[Directive, ...] = (
     Bool("tls-prefer-server-ciphers", False),
     Bool("tls-session-caching", True),
     # Python's ssl module cannot change these OpenSSL defaults.
-    Int("tls-session-cache-size", 20 << 10, 0, INT_MAX, REJECTED),
+    Int("tls-session-cache-size", 20 << 10, 0, INT_MAX, IGNORED),
     Int("tls-session-cache-timeout", 7200, 0, INT_MAX, REJECTED),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("cert-file", "key-file")),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("client-cert-file", "client-key-file")),
@@ -190,7 +193,7 @@ SECURITY: tuple[Directive, ...] = (
     Int("acllog-max-len", 128, 0, LONG_MAX),
 )
 MEMORY: tuple[Directive, ...] = (
-    Memory("maxmemory", 0, 0, ULONG_MAX),
+    Memory("maxmemory", Automatic(0), 0, ULONG_MAX),
     Enum("maxmemory-policy", "noeviction", EVICTION_POLICIES),
     Int("maxmemory-samples", 5, 1, 64),
     Int("maxmemory-eviction-tenacity", 10, 0, 100),
@@ -270,7 +273,7 @@ REPLICATION: tuple[Directive, ...] = (
     Int("repl-diskless-sync-max-replicas", 0, 0, INT_MAX),
     Enum("repl-diskless-load", "disabled", ("disabled", "on-empty-db", "swapdb"), DENY_LOADING),
     # From Valkey. A full sync always uses one connection.
-    Bool("dual-channel-replication-enabled", False, HIDDEN | REJECTED),
+    Bool("dual-channel-replication-enabled", False, HIDDEN | IGNORED),
     Bool("repl-disable-tcp-nodelay", False),
     Memory("repl-backlog-size", 1 << 20, 1, LONG_MAX),
     Int("repl-backlog-ttl", 3600, 0, LONG_MAX),
@@ -346,9 +349,9 @@ ENCODINGS: tuple[Directive, ...] = (
     Int("stream-idmp-duration", 100, 1, 86_400),
     Int("stream-idmp-maxsize", 100, 1, 10_000),
     # The stock redis.conf of Redis 8.8 sets these. Our arrays have no slices to tune.
-    Int("array-slice-size", 4096, 0, INT_MAX, HIDDEN | REJECTED),
-    Int("array-sparse-kmax", 10, 0, INT_MAX, HIDDEN | REJECTED),
-    Int("array-sparse-kmin", 5, 0, INT_MAX, HIDDEN | REJECTED),
+    Int("array-slice-size", 4096, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("array-sparse-kmax", 10, 0, INT_MAX, HIDDEN | IGNORED),
+    Int("array-sparse-kmin", 5, 0, INT_MAX, HIDDEN | IGNORED),
 )
 OBSERVABILITY: tuple[Directive, ...] = (
     Int("slowlog-log-slower-than", 10000, -1, LONG_MAX, ALIAS_HIDDEN, alias="commandlog-execution-slower-than"),
@@ -383,16 +386,16 @@ NEWER: tuple[Directive, ...] = (
     Int("rdma-rx-size", 1 << 20, 0, INT_MAX, HIDDEN | IGNORED),
     Int("rdma-completion-vector", -1, -1, INT_MAX, HIDDEN | IGNORED),
     String("rdma-bind", "", HIDDEN | IGNORED),
+    String("slot-migration-max-failover-repl-bytes", "0", HIDDEN | IGNORED),
+    Memory("replica-full-sync-buffer-limit", 0, 0, LONG_MAX, IGNORED),
+    Bool("key-memory-histograms", False, IGNORED),
+    *(Bool(name, False, HIDDEN | IGNORED) for name in ("mptcp", "repl-mptcp")),
     # Clients or operators would depend on these:
     Int("cluster-slot-migration-write-pause-timeout", 10_000, 0, LONG_MAX, REJECTED),
-    String("slot-migration-max-failover-repl-bytes", "0", HIDDEN | REJECTED),
     Int("cluster-manual-failover-timeout", 5000, 1, LONG_MAX, HIDDEN | REJECTED),
     Int("cluster-blacklist-ttl", 60, 0, LONG_MAX, HIDDEN | REJECTED),
-    Memory("replica-full-sync-buffer-limit", 0, 0, LONG_MAX, REJECTED),
     Enum("log-format", "legacy", ("legacy", "logfmt", "json"), HIDDEN | REJECTED),
     Enum("log-timestamp-format", "legacy", ("legacy", "iso8601", "milliseconds"), HIDDEN | REJECTED),
-    Bool("key-memory-histograms", False, REJECTED),
-    *(Bool(name, False, HIDDEN | REJECTED) for name in ("mptcp", "repl-mptcp")),
     Int("rdma-port", 0, 0, PORT_MAX, HIDDEN | REJECTED),
     *(String(f"cluster-announce-client-{name}", "", HIDDEN | REJECTED) for name in ("ipv4", "ipv6")),
     *(Int(f"cluster-announce-client-{name}", 0, 0, PORT_MAX, HIDDEN | REJECTED) for name in ("port", "tls-port")),
@@ -404,7 +407,7 @@ NEWER: tuple[Directive, ...] = (
 
 DIRECTIVES: tuple[Directive, ...] = (
     *(*GENERAL, *NETWORK, *TLS, *SECURITY, *MEMORY, *PERSISTENCE, *REPLICATION),
-    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *NEWER, *SPECIAL),
+    *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *NEWER, *REDIS_MODULES, *SPECIAL),
 )
 
 SECRET_LINES = frozenset(

@@ -9,9 +9,11 @@ it finishes, and its reply is dropped.
 
 import logging
 import sys
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..config.config import Config
+from ..config.kinds import Automatic
 from ..host.allocated import Allocated
 from ..networking.reactor import Reactor
 from ..networking.traffic import Stats
@@ -39,6 +41,8 @@ class OutputLimits:
         self._clients = clients
         self._allocated = allocated
         self._stats = stats
+        self.on_large_reply: list[Callable[[], None]] = []
+        """Called while a command builds a large reply."""
         self._next_bytes = 0
         """Below this total memory use, no `normal` client can be over its hard limit."""
         self._config.on_change("client-output-buffer-limit", self._configure)
@@ -77,6 +81,8 @@ class OutputLimits:
         kind = "normal" if client.connection is None else client.connection.kind
         hard_bytes = 0 if client.called_from else self._config.client_output_buffer_limit[kind].hard_bytes
         highest = self._implicit_max_bytes
+        if isinstance(all_bytes := self._config.maxmemory_clients, Automatic) and all_bytes and not client.no_evict:
+            highest = min(highest, all_bytes)  # The container has no room to build a larger reply.
         return hard_bytes or int(min(highest, max(IMPLICIT_LIMIT_MIN_BYTES, self._config.maxmemory or highest)))
 
     def admit_reply(self, client: Client, size_bytes: int) -> None:
@@ -86,6 +92,8 @@ class OutputLimits:
             if connection is not None and self._config.client_output_buffer_limit[connection.kind].hard_bytes:
                 self.disconnect(connection)
             raise CommandError(f"the reply would be larger than {limit_bytes} bytes: request less data at a time")
+        for callback in self.on_large_reply:
+            callback()
 
     def check(self, connection: Connection, coming_bytes: int = 0) -> bool:
         """Close the connection and return False if its output, plus `coming_bytes`, violates a limit."""

@@ -9,8 +9,8 @@ from . import platform
 
 log = logging.getLogger("pyredis")
 
-MAXMEMORY_SHARE = 0.6
-"""The suggested share of a container's limit. The rest covers the program, fragmentation and copy-on-write."""
+PROGRAM_BYTES = 64 << 20
+"""The allowance for the interpreter and the program itself."""
 
 
 @functools.cache
@@ -24,23 +24,6 @@ def warn_of_overcommit() -> None:
         log.warning(
             "Memory overcommit isn't enabled: a background save or a replica's sync may fail when memory is low. "
             "`sysctl vm.overcommit_memory=1` enables it, until the next boot."
-        )
-
-
-@functools.cache
-def container_limit_bytes() -> int:
-    """Return the cgroup's memory limit, or 0 if it is not below the host's memory."""
-    return next((limit for limit in platform.read_memory_limits() if limit < system_memory_bytes()), 0)
-
-
-def warn_of_container_limit() -> None:
-    """Warn that the container has a memory limit. Call this only if maxmemory is not set."""
-    if limit_bytes := container_limit_bytes():
-        log.warning(
-            "The container's memory is limited to %s, and maxmemory isn't set: the kernel will kill this process when "
-            "the data no longer fits. Set maxmemory to %s or less, and choose a maxmemory-policy.",
-            human_bytes(limit_bytes),
-            human_bytes(int(limit_bytes * MAXMEMORY_SHARE)),
         )
 
 

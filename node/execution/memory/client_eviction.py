@@ -12,7 +12,7 @@ from ...host.logging import user_data
 from ...host.system import HOST
 from ...networking.reactor import Reactor
 from ...networking.traffic import request_bytes
-from ..client import Client
+from ..client import CLIENT_TRUSTED, Client
 from ..client_info import client_type, info_line, memory_bytes, output_bytes
 from ..connection import STRANGER_READ_BYTES
 from ..output_limits import OutputLimits
@@ -20,6 +20,8 @@ from ..output_limits import OutputLimits
 log = logging.getLogger("pyredis")
 
 STRANGERS_MAX_BYTES = 4 << 20
+SEND_BYTES = 1 << 20
+"""About what a socket takes at once."""
 NEVER_NS = 1 << 62
 NEAR_SHARE = 4
 """With less than a quarter of the limit left, clients are also measured on a timer.
@@ -32,9 +34,13 @@ INTERVAL_FACTOR = 4
 
 
 def _held_bytes(client: Client) -> int:
-    """Return a client's memory, excluding a reply that is about to be sent."""
+    """Return a client's memory, excluding the part of a reply that is about to be sent."""
     is_sending = client.connection is not None and not client.connection.writing
-    return memory_bytes(client) - (output_bytes(client) if is_sending else 0)
+    return memory_bytes(client) - (min(output_bytes(client), SEND_BYTES) if is_sending else 0)
+
+
+def _may_evict(client: Client) -> bool:
+    return not (client.no_evict or client.flags & CLIENT_TRUSTED)  # A slot migration must carry any stored value.
 
 
 class ClientEviction:
@@ -55,6 +61,7 @@ class ClientEviction:
         self._next_ns = NEVER_NS
         """The time that triggers the next measurement."""
         self.evicted = 0
+        limits.on_large_reply.append(self._on_large_reply)
         for name in ("maxmemory-clients", "maxmemory"):
             self._config.on_change(name, self._configure)
         self._configure()
@@ -86,6 +93,11 @@ class ClientEviction:
         if self._allocated.latest() >= self._next_bytes or HOST.monotonic_ns() >= self._next_ns:
             self.measure()
 
+    def _on_large_reply(self) -> None:
+        """Check the limit now, because one iteration can build a large reply for each of many clients."""
+        if self.limit_bytes and self._allocated.latest() >= self._next_bytes + SEND_BYTES:
+            self.measure(spares_running=True)
+
     def on_large_request(self, client: Client, commands: list[list[bytes]]) -> None:
         """Check the limit after receiving part of a large request, which is `commands[0]` if it is complete.
 
@@ -95,28 +107,29 @@ class ClientEviction:
         if not limit_bytes or client.connection is None:
             return
         request_size = request_bytes(commands[0]) if commands else client.connection.parser.wanted_bytes
-        if request_size >= limit_bytes and not client.no_evict:
+        if request_size >= limit_bytes and _may_evict(client):
             self._evict(client)
         elif self._total_bytes + request_size + memory_bytes(client) > limit_bytes:
             self.measure()
 
-    def measure(self) -> None:
+    def measure(self, *, spares_running: bool = False) -> None:
         """Measure all clients and evict the largest until they fit. O(clients)."""
         limit_bytes = self.limit_bytes
         if not limit_bytes:
             return
         began_ns = HOST.monotonic_ns()
-        for client in [*self._clients.values()]:
+        clients = [each for each in self._clients.values() if not (spares_running and each.running)]
+        for client in clients:
             if client.connection is not None and client.connection.unsent_bytes:
                 self._output_limits.check(client.connection)
-        counted = [each for each in self._clients.values() if client_type(each) in ("normal", "pubsub")]
+        counted = [each for each in clients if each.id in self._clients and client_type(each) in ("normal", "pubsub")]
         sizes = {client: _held_bytes(client) for client in counted}
         total_bytes = sum(sizes.values())
         if total_bytes > limit_bytes:
             for client in sorted(sizes, key=sizes.__getitem__, reverse=True):
                 if total_bytes <= limit_bytes:
                     break
-                if not client.no_evict and client.connection is not None:
+                if _may_evict(client) and client.connection is not None:
                     total_bytes -= sizes[client]
                     self._evict(client)
         self._total_bytes = total_bytes
@@ -141,3 +154,4 @@ class ClientEviction:
         self.evicted += 1
         assert client.connection is not None
         client.connection.close("evicted: maxmemory-clients")
+        client.out.clear()  # The client itself lives until this iteration ends.

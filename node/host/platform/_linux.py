@@ -33,6 +33,8 @@ _NETLINK_HEADER = struct.Struct("=IHHII")
 _INET_DIAG_INODE_OFFSET = 68
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+_CGROUP_LIST = "/proc/self/cgroup"
+_CGROUP_MOUNT = "/sys/fs/cgroup"
 _OOM_SCORE = Path("/proc/self/oom_score_adj")
 
 
@@ -191,9 +193,16 @@ def private_dirty_bytes() -> int:
 
 
 def read_memory_limits() -> list[int]:
-    """Return the container's own memory limits in bytes, under cgroup v2 and v1."""
-    paths = ("/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes")
-    return [int(text) for text in map(_read_setting, paths) if text.isdigit()]
+    """Return the memory limits in bytes of this process's cgroup and its ancestors, under cgroup v2 and v1."""
+    settings: list[str] = []
+    for line in _read_setting(_CGROUP_LIST).splitlines():
+        _, controllers, name = line.split(":", 2)
+        if controllers == "" or "memory" in controllers.split(","):
+            file = "memory.limit_in_bytes" if controllers else "memory.max"
+            # A container may see only its own cgroup, which is then mounted as the root.
+            cgroups = (Path(name), *Path(name).parents)
+            settings += [_read_setting(f"{_CGROUP_MOUNT}/{controllers}{cgroup}/{file}") for cgroup in cgroups]
+    return [int(text) for text in settings if text.isdigit()]
 
 
 def is_overcommit_limited() -> bool:

@@ -1,6 +1,6 @@
 """MEMORY DOCTOR: memory problems and advice on fixing them."""
 
-from ...host.memory import container_limit_bytes, human_bytes
+from ...host.memory import PROGRAM_BYTES, human_bytes
 from ...host.system import HOST
 from ..data_node import DataNode
 
@@ -10,8 +10,6 @@ MIN_REPORTED_BYTES = 5 << 20
 PEAK_FACTOR = 1.5
 FRAGMENTATION_FACTOR = 1.4
 """Peak memory and resident memory are reported if they exceed the used memory by these factors."""
-PROGRAM_BYTES = 64 << 20
-"""The allowance for the interpreter and the program itself."""
 
 CLIENT_BYTES = 200 << 10
 """Client memory is reported if it averages more than this per client."""
@@ -31,7 +29,7 @@ def doctor_report(server: DataNode) -> str:
 
 
 def _findings(server: DataNode, used: int) -> list[str]:
-    resident, limit, container = HOST.resident_bytes(), server.config.maxmemory, container_limit_bytes()
+    resident, limit, container = HOST.resident_bytes(), server.config.maxmemory, server.config.container_limit_bytes
     overhead = server.measure_overhead()
     clients = max(1, len(server.clients))
     findings = []
@@ -52,5 +50,5 @@ def _findings(server: DataNode, used: int) -> list[str]:
     if limit and used > NEAR_LIMIT_SHARE * limit:
         findings.append(f"Limit: nearly all of maxmemory is in use. The policy is {server.config.maxmemory_policy}.")
     if container and not limit:
-        findings.append(f"Container: memory is limited to {human_bytes(container)}, but maxmemory is not set.")
+        findings.append(f"Container: memory is limited to {human_bytes(container)}, but maxmemory is 0.")
     return findings

@@ -12,7 +12,7 @@ from ...execution.admission import WRITE_ERRORS
 from ...execution.client_info import client_type, query_bytes
 from ...host import internal_errors
 from ...host.allocated import LibraryMemory, allocator_stats
-from ...host.memory import container_limit_bytes, human_bytes, system_memory_bytes
+from ...host.memory import human_bytes, system_memory_bytes
 from ...host.platform import POLLER_NAME
 from ...host.system import HOST
 from ...native.binding import disabled_reason, extension_status
@@ -162,7 +162,7 @@ def memory_fields(server: DataNode) -> Fields:
         "allocator_muzzy": 0,
         "total_system_memory": system_memory_bytes(),
         "total_system_memory_human": human_bytes(system_memory_bytes()),
-        "container_memory_limit": container_limit_bytes(),
+        "container_memory_limit": config.container_limit_bytes,
         **_script_fields(server),
         "maxmemory": config.maxmemory,
         "maxmemory_human": human_bytes(config.maxmemory),

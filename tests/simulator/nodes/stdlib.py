@@ -64,7 +64,6 @@ def simulate_stdlib(scheduler: Scheduler, rng: Random) -> None:
         "platform.python_version": lambda: "3",
         "pyredis_cluster.node.host.allocated.LibraryMemory.size_bytes": 0,
         "sys.argv": ["/pyredis-node"],
-        "pyredis_cluster.node.server.info.sections.container_limit_bytes": lambda: 0,
         "pyredis_cluster.node.server.info.sections.system_memory_bytes": lambda: 1 << 30,
     }
     for target, replacement in replacements.items():

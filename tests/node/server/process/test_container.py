@@ -1,0 +1,111 @@
+"""The defaults of `maxmemory` and `maxmemory-clients` keep a node within the memory limit of its cgroup."""
+
+import socket
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pyredis_cluster.client.protocol.errors import ResponseError
+from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.node.config.rewrite import rewrite
+from pyredis_cluster.node.host import platform
+from pyredis_cluster.node.host.platform import _linux
+from pyredis_cluster.node.server.process import container
+
+from tests.support.processes import Processes, ServerProcess, wait_until
+
+MB = 1 << 20
+
+
+@pytest.mark.parametrize(
+    ("cgroups", "files"),
+    [
+        ("0::/", {"memory.max": "200"}),
+        ("0::/system.slice/a.service", {"system.slice/a.service/memory.max": "200", "system.slice/memory.max": "max"}),
+        ("0::/system.slice/a.service", {"system.slice/a.service/memory.max": "300", "system.slice/memory.max": "200"}),
+        (
+            "5:cpu:/b\n4:memory:/a\n0::/",
+            {"memory/a/memory.limit_in_bytes": "200", "memory/b/memory.limit_in_bytes": "1"},
+        ),
+        ("4:memory:/docker/abc", {"memory/memory.limit_in_bytes": "200"}),
+    ],
+    ids=["container", "MemoryMax", "slice", "v1", "v1 container"],
+)
+def test_lowest_limit_of_the_cgroup_and_its_ancestors_is_found(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroups: str, files: dict[str, str]
+) -> None:
+    for name, text in {**files, "list": cgroups}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text + "\n")
+    monkeypatch.setattr(_linux, "_CGROUP_LIST", str(tmp_path / "list"))
+    monkeypatch.setattr(_linux, "_CGROUP_MOUNT", str(tmp_path))
+    assert min(_linux.read_memory_limits()) == 200
+
+
+def test_defaults_follow_a_resize_but_chosen_values_do_not(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def resize(*limits_mb: int) -> list[int]:
+        monkeypatch.setattr(platform, "read_memory_limits", lambda: [each * MB for each in limits_mb])
+        container.ContainerLimits(node.server.config)
+        return [int(node.ask("CONFIG", "GET", name)[1]) // MB for name in container.DIVISORS]
+
+    def rewritten() -> str:
+        rewrite(node.server.config, path := Path("redis.conf"))
+        return path.read_text()
+
+    assert resize(200) == [68, 17]
+    assert resize(1024) == [480, 120]
+    assert "maxmemory" not in rewritten()
+    node.ask("CONFIG", "SET", "maxmemory", 0)
+    assert resize(200) == [0, 17]
+    assert "maxmemory 0\n" in rewritten()
+    node.ask("CONFIG", "SET", "maxmemory", "auto")
+    assert resize(200) == [68, 17]
+    assert "maxmemory" not in rewritten()
+    assert resize() == resize(1 << 40) == [0, 0]
+
+
+def start_limited(processes: Processes, limit_mb: int, **options: str) -> ServerProcess:
+    """Start a node that reads this limit. The kernel does not enforce it, so a test checks the peak instead."""
+    code = (
+        f"from pyredis_cluster.node.host import platform; platform.read_memory_limits = lambda: [{limit_mb * MB}]\n"
+        "from pyredis_cluster.node.__main__ import run; run()"
+    )
+    return processes._start("node", [sys.executable, "-c", code], options)
+
+
+def read_peak_mb(node: ServerProcess) -> int:
+    return int(Path(f"/proc/{node.process.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) >> 10
+
+
+def fill(node: ServerProcess) -> int:
+    """Write until the node is full, and return the number of keys."""
+    with node.connect() as link, pytest.raises(ResponseError, match="OOM"):
+        for count in range(2000):
+            link.call("SET", count, bytes(MB // 2))
+    return count
+
+
+def test_full_node_rejects_writes_within_its_limit_and_evicts_nothing(processes: Processes) -> None:
+    node = start_limited(processes, 200)
+    assert fill(node) == node.call("DBSIZE") > 100
+    assert read_peak_mb(node) < 200
+
+
+@pytest.mark.parametrize("request_mb", [450, 100])
+@pytest.mark.parametrize("is_pipeline", [False, True])
+def test_slow_readers_keep_a_full_node_within_the_charts_limits(
+    processes: Processes, is_pipeline: bool, request_mb: int
+) -> None:
+    node = start_limited(processes, 1024, maxmemory="512mb")
+    keys, count = fill(node), 2 * request_mb
+    request = encode_command([b"GET", b"0"]) * count if is_pipeline else encode_command([b"MGET", *[b"0"] * count])
+    with ExitStack() as stack:
+        readers = [stack.enter_context(socket.create_connection((node.host, node.port))) for _ in range(8)]
+        for reader in readers:
+            reader.sendall(request)
+        stats = lambda: node.info("stats")  # noqa: E731
+        wait_until(lambda: int(stats()["evicted_clients"]) + int(stats()["total_error_replies"]) > 7, "all are served")
+    assert read_peak_mb(node) < 1024
+    assert node.call("DBSIZE") == keys
