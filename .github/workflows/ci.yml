@@ -12,18 +12,14 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 90 # only against hangs, so that a slow runner still passes
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.14", "3.15"]
+    timeout-minutes: 60 # only against hangs, so that a slow runner still passes
     steps:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the upgrade test starts an earlier build from its commit
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v2 # .ci/run installs Redis, Valkey and Pythons with it
       - name: Allow user namespaces, in which a test mounts a small disk
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

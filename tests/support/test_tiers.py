@@ -13,6 +13,7 @@ from .requirements import ROOT
 
 pytestmark = pytest.mark.system
 
+LATER_VARIANTS = ("first-later", "later-first", "later-later")
 SAMPLE = """
 import os, shutil, subprocess, sys, pytest
 from pyredis_cluster.testing import LocalNode
@@ -46,7 +47,9 @@ def test_headline(server): pass
 def test_marked(): test_program()
 
 @pytest.mark.exhaustive
-def test_exhaustive(): pass
+@pytest.mark.parametrize("a", ["first", "later"])
+@pytest.mark.parametrize("b", ["first", "later"])
+def test_exhaustive(a, b): pass
 
 @pytest.mark.headline
 @pytest.mark.requires("redis-cli")
@@ -70,10 +73,10 @@ def test_long(): pass
             {"isolated": "PASSED", "headline": "PASSED", "extension": "SKIPPED"}
             | dict.fromkeys(["undeclared", "skipping", "program", "node"], "FAILED"),
         ),
-        ("system", "", {"fixture": "PASSED", "marked": "PASSED", "exhaustive": "PASSED"}),
+        ("system", "", {"fixture": "PASSED", "marked": "PASSED", "exhaustive[first-first]": "PASSED"}),
         ("interop", "", {"installed": "PASSED", "framework": "PASSED", "missing": "SKIPPED"}),
         ("interop", "true", {"installed": "PASSED", "framework": "PASSED", "missing": "ERROR"}),
-        ("long", "", {"long": "PASSED"}),
+        ("long", "", dict.fromkeys(["long", *(f"exhaustive[{each}]" for each in LATER_VARIANTS)], "PASSED")),
     ],
 )
 def test_tier_runs_only_its_own_tests(tmp_path: Path, tier: str, ci: str, expected: dict[str, str]) -> None:
@@ -87,4 +90,4 @@ def test_tier_runs_only_its_own_tests(tmp_path: Path, tier: str, ci: str, expect
     environment = os.environ | machine | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "-v", "-p", "tests.support.tiers", "--tier", tier, "--basetemp=temp"]
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
-    assert dict(re.findall(r"::test_(\w+) ([A-Z]+)", done.stdout)) == expected, done.stdout + done.stderr
+    assert dict(re.findall(r"::test_(\S+) ([A-Z]+)", done.stdout)) == expected, done.stdout + done.stderr

@@ -2,7 +2,7 @@
 
 | Tier      | Target              | Tests                                                                      |
 | --------- | ------------------- | -------------------------------------------------------------------------- |
-| `long`    | `make test-long`    | marked `long`                                                              |
+| `long`    | `make test-long`    | marked `long`, or marked `exhaustive` and not the test's first variant     |
 | `interop` | `make test-interop` | otherwise, marked `requires` or under `tests/interop/`                     |
 | `default` | `make test`         | otherwise, marked `headline`                                               |
 | `system`  | `make test-system`  | otherwise, using one of PROCESS_FIXTURES, or marked `system`, `exhaustive` |
@@ -45,15 +45,19 @@ _process_ban = pytest.MonkeyPatch()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--tier", choices=TIERS, help="Run only this tier. By default, all but `long` run.")
+    parser.addoption("--tier", choices=TIERS, help="Run only this tier. By default, all tests not marked `long` run.")
 
 
 def _may_use_programs(item: pytest.Item) -> bool:
     return bool(item.get_closest_marker("requires")) or item.path.is_relative_to(item.config.rootpath / INTEROP_FOLDER)
 
 
+def _is_later_variant(item: pytest.Item) -> bool:
+    return hasattr(item, "callspec") and any(item.callspec.indices.values())
+
+
 def _get_tier(item: pytest.Item) -> str:
-    if item.get_closest_marker("long"):
+    if item.get_closest_marker("long") or (item.get_closest_marker("exhaustive") and _is_later_variant(item)):
         return "long"
     if _may_use_programs(item):
         return "interop"
@@ -75,9 +79,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    tiers = {config.option.tier} if config.option.tier else {*TIERS} - {"long"}
-    config.hook.pytest_deselected(items=[item for item in items if _get_tier(item) not in tiers])
-    items[:] = [item for item in items if _get_tier(item) in tiers]
+    def is_selected(item: pytest.Item) -> bool:
+        return _get_tier(item) == config.option.tier if config.option.tier else not item.get_closest_marker("long")
+
+    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
+    items[:] = filter(is_selected, items)
 
 
 @pytest.fixture(scope="session", autouse=True)

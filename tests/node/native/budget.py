@@ -8,7 +8,8 @@ import json
 import sys
 import time
 from collections import Counter
-from types import FrameType
+from sys import monitoring
+from types import CodeType, FrameType
 from typing import Any
 
 from pyredis_cluster.node.execution import connection
@@ -40,21 +41,18 @@ def count(node: InProcessNode) -> tuple[Counter[str], int]:
         elif event == "c_call":
             called[f"built-in {getattr(argument, '__qualname__', argument)}"] += 1
 
-    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+    def on_instruction(code: CodeType, offset: int) -> None:
         nonlocal instructions
-        frame.f_trace_opcodes = True
-        frame.f_trace_lines = False
-        if event == "opcode":
-            instructions += 1
-        return trace
+        instructions += code is not count.__code__
 
-    sys.settrace(trace)
+    monitoring.register_callback(monitoring.PROFILER_ID, monitoring.events.INSTRUCTION, on_instruction)
+    monitoring.set_events(monitoring.PROFILER_ID, monitoring.events.INSTRUCTION)
     sys.setprofile(profile)
     try:
         node.run_once()
     finally:
         sys.setprofile(None)
-        sys.settrace(None)
+        monitoring.set_events(monitoring.PROFILER_ID, 0)
     del called["built-in setprofile"]
     return called, instructions
 
@@ -85,6 +83,7 @@ def count_lowest(name: str, depth: int) -> tuple[Counter[str], int]:
 
 def main() -> None:
     gc.disable()
+    monitoring.use_tool_id(monitoring.PROFILER_ID, "budget")
     # Tracing is slow. That must not end a time slice early, or make a command count as slow.
     vars(connection).update(BATCH_NS=FOREVER_NS, TIME_SLICE_NS=FOREVER_NS)
     HOST.monotonic_ns = STOPPED_CLOCK
