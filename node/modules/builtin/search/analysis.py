@@ -49,7 +49,8 @@ WORD: Final = rf"(?:(?!{_IGNORED}|{_ACCENT})(?:{_WORD_PART})++|[{_EMOJI}]|{_SELE
 STEM_MARK: Final = "\x02"
 """Precedes a stem, to keep it apart from the word with the same spelling."""
 
-_STEMMED_LENGTHS: Final = range(4, 128)
+_STEMMED_BYTES_MIN: Final = 4
+_STEMMED_LENGTH_MAX: Final = 127
 _MARKS_MAX: Final = 32
 _LONG_MARKS: Final = re.compile(rf"\W{{{_MARKS_MAX}}}")
 """Normalizing a run of accents takes quadratic time."""
@@ -57,6 +58,7 @@ _WORD: Final = re.compile(WORD)
 _IGNORED_CHARACTER: Final = re.compile(_IGNORED)
 _GREEK_ACCENTS: Final = re.compile(rf"(?<=[\u03b1-\u03c9]){_ACCENT}+")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_UNESCAPED_WILDCARD: Final = re.compile(r"(\\.)|[*?]", re.DOTALL)
 
 
 def unescape(text: str) -> str:
@@ -92,6 +94,17 @@ def split_words(text: str) -> list[str]:
     return [*map(unescape, words)] if "\\" in text else words
 
 
+def strip_trailing_punctuation(text: str) -> str:
+    """Return a text up to the end of its last word."""
+    return text if text[-1:].isalnum() else text[: max((found.end() for found in _WORD.finditer(text)), default=0)]
+
+
+def split_pattern(text: str) -> list[str]:
+    """Return the parts of a pattern between punctuation, with their escapes, and with `*` and `?` taken as letters."""
+    masked = _UNESCAPED_WILDCARD.sub(lambda found: found[1] or "_", text)
+    return [text[found.start() : found.end()] for found in _WORD.finditer(masked)]
+
+
 def fold_words(text: str, language: str) -> list[str]:
     """Return the folded words of a text."""
     if text.isascii() and language != "turkish":
@@ -121,7 +134,7 @@ def _load_stemmer(language: str) -> Any:
 
 def stem(word: str, language: str) -> str:
     """Return a word's Snowball stem. Very short and very long words are their own stems."""
-    if len(word) in _STEMMED_LENGTHS and word.isprintable():
+    if len(word) <= _STEMMED_LENGTH_MAX and word.isprintable() and len(word.encode()) >= _STEMMED_BYTES_MIN:
         return _load_stemmer(language).stemWord(word) or word
     return word
 

@@ -1,5 +1,6 @@
 """Turning a query into a plan."""
 
+import glob
 import re
 from collections.abc import Sequence
 from typing import Any, Final
@@ -7,12 +8,12 @@ from typing import Any, Final
 from lark import Token, Tree
 from pyredis_cluster.node.modules.api import CommandError, decode_text, encode_text
 
-from ..analysis import FOLDINGS, STEM_MARK, decode_word, fold_word, split_words, stem, unescape
+from ..analysis import FOLDINGS, STEM_MARK, decode_word, fold_word, split_pattern, split_words, stem, unescape
 from ..arguments import unsupported
 from ..schema import GEO, NUMERIC, TEXT, Schema
 from ..synonyms import Synonyms
 from .plan import Clause, Compound, Everything, Intersection, Keys, Not, Optional, Plan, Union, VectorRange, Words
-from .predicates import Predicates, build_range, check_indexes_empty, create_pattern
+from .predicates import Predicates, build_range, check_indexes_empty, create_pattern, to_glob
 from .request import Query
 from .syntax import NAME, QUERY_BYTES_MAX, error_at, parse_syntax
 
@@ -110,15 +111,11 @@ class _Builder:
             case "PHRASE":
                 return self._build_phrase(token[1:-1], fields)
             case "AFFIX":
-                affix = predicates.parse_affix(token, token)
-                return self._build_pattern(affix, fields) if affix else Union(())
+                return self._build_affix(token, fields)
             case "WILDCARD":
-                wildcard = predicates.parse_wildcard(token, token.strip('"'))
-                return self._build_pattern(wildcard, fields)
+                return self._build_wildcard(predicates.parse_wildcard(token, token.strip('"')), fields)
             case "FUZZY":
-                distance = len(token) - len(token.lstrip("%"))
-                word = decode_word(predicates.substitute(token, token[distance:-distance]))
-                return self._build_pattern(word, fields, distance)
+                return self._build_fuzzy(token, fields)
             case "COMPARISON":
                 return predicates.build_comparison(token)
             case "MISSING":
@@ -130,26 +127,74 @@ class _Builder:
         return [*dict.fromkeys([fold_word(word, language) for language in self._foldings])]
 
     def _build_pattern(self, text: str, fields: Sequence[bytes], distance: int = 0) -> Clause:
+        self.predicates.deadline.check()
         return Words(fields, (), [create_pattern(each, distance) for each in self._fold(text)])
 
+    def _build_affix(self, token: Token, fields: Sequence[bytes]) -> Clause:
+        if (affix := self.predicates.parse_affix(token, token)) is None:
+            return Union(())
+        whole = self._build_pattern(affix, fields)
+        starts, ends = affix.startswith("*"), affix.endswith("*")
+        body = token[starts : len(token) - ends]
+        word, parts = self._split_term(token, body[1:-1] if body.startswith(("'", '"')) else body)
+        if parts in ([word], []):
+            return whole
+        patterns = [*map(glob.escape, parts)]
+        patterns[0] = "*" * (starts and word.startswith(parts[0])) + patterns[0]
+        patterns[-1] += "*" * (ends and word.endswith(parts[-1]))
+        kept = [pattern for pattern, part in zip(patterns, parts, strict=True) if not self._is_stop_word(part)]
+        return self._build_compound(whole, [self._build_pattern(pattern, fields) for pattern in kept])
+
+    def _build_wildcard(self, pattern: str, fields: Sequence[bytes]) -> Clause:
+        whole = self._build_pattern(to_glob(pattern), fields)
+        if (parts := split_pattern(pattern)) == [pattern]:
+            return whole
+        parts = [part for part in parts if (word := part.strip("*")) and not self._is_stop_word(word)]
+        return self._build_compound(whole, [self._build_pattern(to_glob(part), fields) for part in parts])
+
+    def _build_fuzzy(self, token: Token, fields: Sequence[bytes]) -> Clause:
+        distance = len(token) - len(token.lstrip("%"))
+        word, parts = self._split_term(token, token[distance:-distance])
+        whole = self._build_pattern(word, fields, distance)
+        if parts == [word]:
+            return whole
+        patterns = [self._build_pattern(part, fields, distance) for part in parts if not self._is_stop_word(part)]
+        return self._build_compound(whole, patterns)
+
     def _build_term(self, token: Token, fields: Sequence[bytes]) -> Clause | None:
-        if len(data := self.predicates.substitute(token, token)) > QUERY_BYTES_MAX:
+        word, parts = self._split_term(token, token)
+        is_verbatim = self._query.is_verbatim
+        if parts in ([word], []):
+            return self._build_word(word, fields, is_verbatim=is_verbatim)
+        # The stem of `baker's` would match without the other part.
+        whole = self._build_word(word, fields, is_verbatim=is_verbatim, has_stem=False)
+        words = self._build_words(parts, fields, is_verbatim=is_verbatim)
+        return self._build_compound(whole, words) if whole and (words or token.startswith("$")) else None
+
+    def _split_term(self, token: Token, text: str) -> tuple[str, list[str]]:
+        """Return a term or a parameter as one word, and the words that it would be in a document."""
+        if len(data := self.predicates.substitute(token, text)) > QUERY_BYTES_MAX:
             raise CommandError(f"The text of `{token}` is longer than {QUERY_BYTES_MAX} bytes")
         word = decode_word(data)
-        whole = self._build_word(word, fields, is_verbatim=self._query.is_verbatim)
-        parts = split_words(word if token.startswith("$") else token)
-        if whole is None or parts == [word]:
-            return whole
-        if not (words := self._build_words(parts, fields, is_verbatim=self._query.is_verbatim)):
+        return word, split_words(word if text.startswith("$") else text)
+
+    def _build_compound(self, whole: Clause, parts: list[Clause]) -> Clause:
+        """Match the parts of a term in sequence, or the whole term in a document that escapes its punctuation."""
+        if not parts:
             return whole
         has_positions = "NOOFFSETS" not in self._schema.flags
-        return Compound([whole, Intersection(words, 0, True) if has_positions else Intersection(words)])
+        return Compound([whole, Intersection(parts, 0, True) if has_positions else Intersection(parts)])
+
+    def _is_stop_word(self, word: str) -> bool:
+        return not self._stop_words.isdisjoint(self._fold(word))
 
     def _build_words(self, words: list[str], fields: Sequence[bytes], *, is_verbatim: bool) -> list[Clause]:
         watched = self.predicates.deadline.watch(words)
         return [node for word in watched if (node := self._build_word(word, fields, is_verbatim=is_verbatim))]
 
-    def _build_word(self, word: str, fields: Sequence[bytes], *, is_verbatim: bool) -> Clause | None:
+    def _build_word(
+        self, word: str, fields: Sequence[bytes], *, is_verbatim: bool, has_stem: bool = True
+    ) -> Clause | None:
         if not word:
             check_indexes_empty([self._schema.fields[name] for name in fields])
             return Words(fields, [""])
@@ -157,7 +202,7 @@ class _Builder:
         if not self._stop_words.isdisjoint(terms):
             return None
         if not is_verbatim:
-            if any("NOSTEM" not in self._schema.fields[name].flags for name in fields):
+            if has_stem and any("NOSTEM" not in self._schema.fields[name].flags for name in fields):
                 root = stem(terms[0], self._language)
                 terms += [STEM_MARK + root, root]
             synonyms = self._synonyms.find(fold_word(word, self._schema.language))

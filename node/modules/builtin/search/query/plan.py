@@ -57,7 +57,7 @@ class Union(Group):
 
 
 class Compound(Union):
-    """A term such as `3.11`. One child matches it as a single word, and the other matches its parts."""
+    """A term such as `3.11` or `well-kn*`. One child matches it as a single word, and the other matches its parts."""
 
 
 class Not(Group):

@@ -19,7 +19,7 @@ from .plan import Clause, GeoRadius, Knn, Missing, Not, NumericRange, Pattern, T
 from .request import Query
 from .syntax import QUOTED, error_at
 
-AFFIX_LENGTH_MIN: Final = 2
+AFFIX_BYTES_MIN: Final = 2
 PATTERN_LENGTH_MAX: Final = 1024
 SUBSTITUTED_BYTES_MAX: Final = 16 << 20
 
@@ -69,14 +69,12 @@ class Predicates:
         """Return the `fnmatch` pattern for a prefix, suffix or infix, or None if it is too short to match."""
         start, end = text.startswith("*"), _ends_with_star(text)
         literal = self.parse_string(token, text[start : len(text) - end])
-        return "*" * start + glob.escape(literal) + "*" * end if len(literal) >= AFFIX_LENGTH_MIN else None
+        return "*" * start + glob.escape(literal) + "*" * end if len(encode_text(literal)) >= AFFIX_BYTES_MIN else None
 
     def parse_wildcard(self, token: Token, text: str) -> str:
-        """Return the `fnmatch` pattern for `w'...'`."""
+        """Return the pattern in `w'...'`."""
         body = text[2:-1]
-        if _PARAMETER.fullmatch(body):
-            body = decode_text(self.substitute(token, body))
-        return re.sub(r"(?s)\\(.)|\[", lambda found: glob.escape(found[1] or "["), body)
+        return decode_text(self.substitute(token, body)) if _PARAMETER.fullmatch(body) else body
 
     def parse_attributes(self, token: Token) -> Arguments:
         """Return `=>{$name: value; ...}` as alternating names and values."""
@@ -117,7 +115,7 @@ class Predicates:
             if not text.strip("*"):
                 raise error_at(token)
             if text.startswith("w'") and _QUOTED.fullmatch(text, 1):
-                patterns.append(create_pattern(field.fold_case(self.parse_wildcard(token, text))))
+                patterns.append(create_pattern(field.fold_case(to_glob(self.parse_wildcard(token, text)))))
             elif not text.startswith("*") and not _ends_with_star(text):
                 tags.append(field.fold_case(self.parse_string(token, text)))
             elif affix := self.parse_affix(token, text):
@@ -189,6 +187,11 @@ def _trim(text: str) -> str:
 
 def _ends_with_star(text: str) -> bool:
     return text.endswith("*") and (len(text) - len(text[:-1].rstrip("\\"))) % 2 == 1
+
+
+def to_glob(wildcard: str) -> str:
+    """Convert a pattern with `*`, `?` and backslashes to the syntax of `fnmatch`."""
+    return re.sub(r"(?s)\\(.)|\[", lambda found: glob.escape(found[1] or "["), wildcard)
 
 
 def create_pattern(text: str, distance: int = 0) -> Pattern:

@@ -9,7 +9,7 @@ from lark import Lark, Token, Tree, UnexpectedToken
 from lark.lexer import Lexer
 from pyredis_cluster.node.modules.api import CommandError, decode_text
 
-from ..analysis import LETTER, WORD
+from ..analysis import LETTER, WORD, strip_trailing_punctuation
 
 QUERY_BYTES_MAX: Final = 1 << 20
 TOKENS_MAX: Final = 16_384
@@ -20,6 +20,18 @@ NAME: Final = r"(?:[^\x00-/:-@\[-^`{-\x7f\ud800-\udfff]+|\\[\t-~])++"
 QUOTED: Final = r"""(?:"(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+')"""
 TAG: Final = rf"\s*+(?:[w*]?{QUOTED}\*?\s*+(?=[|}}])|(?:[^{{}}|\\]|\\.)*+)"
 
+_SPACED_PUNCTUATION: Final = r"\u200b\u3001\u3002\uff01\uff0c\uff1a\uff1b\uff1f"
+"""The zero-width space, and the full-width marks that stand for a space in scripts without any."""
+_TERM_PARTS: Final = (
+    rf"""[^-~=\s\0-\x1f{_SPACED_PUNCTUATION}\\()|{{}}\[\]"$*%:;@]++|\\.""",
+    r'[-~](?![("$%@])|=(?!>)',  # Otherwise they begin the next clause.
+    r":(?=[0-9/])|@(?=[\w-]++\.\w)",  # Times and addresses. `title:word` stays an error, because it lacks an `@`.
+)
+_TERM: Final = rf"{WORD}(?:{'|'.join(_TERM_PARTS)})*+"
+"""Words with the punctuation between and after them, such as `well-known`."""
+_SIGN: Final = rf"-(?=[0-9]++(?:[.,][0-9]++)?+(?![-.,:/'\u2019]?(?:{LETTER}|\\)|\*))"
+"""A minus before a number is its sign. Before any other term, such as `2024-01-15`, it is a negation."""
+
 _TOKENS: Final = {
     "KNN": r"=>\s*+\[[^\]]*+\]",
     "ATTRIBUTES": r"=>\s*+\{[^}]*+\}",
@@ -29,10 +41,10 @@ _TOKENS: Final = {
     "TAGS": rf"\{{{TAG}(?:\|{TAG})*+\}}",
     "RANGE": r"\[[^\]]*+\]",
     "WILDCARD": rf"""w(?='){QUOTED}(?!{LETTER})|"w(?='){QUOTED}\"""",
-    "FUZZY": rf"(?P<marks>%{{1,3}})\$?{WORD}(?P=marks)",
-    "AFFIX": rf"\*(?:\$?{WORD}|{QUOTED})\*?|(?:\$?{WORD}|{QUOTED})\*",
+    "FUZZY": rf"(?P<marks>%{{1,3}})(?:\${WORD}|{_TERM})(?P=marks)",
+    "AFFIX": rf"(?P<star>\*)?(?:\${WORD}|{_TERM}|{QUOTED})(?(star)\*?|\*)",
     "PHRASE": rf"""(?="){QUOTED}|{QUOTED}(?!{LETTER})""",
-    "TERM": rf"-?[0-9]++(?:\.[0-9]++)?(?!{LETTER}|[\\*])|\$?{WORD}",
+    "TERM": rf"\${WORD}|(?:{_SIGN})?{_TERM}",
     "STAR": r"\*",
     "_OPEN": r"\(",
     "_CLOSE": r"\)",
@@ -46,7 +58,7 @@ _TOKENS: Final = {
 _ANY_TOKEN: Final = "|".join(f"(?P<{name}>{pattern})" for name, pattern in _TOKENS.items())
 _TOKEN: Final = re.compile(f"(?!(?<={LETTER})')(?:{_ANY_TOKEN})", re.DOTALL)
 """After a letter, as in `l'huile d'olive`, a `'` is an apostrophe and does not open a quotation."""
-_BARE_APOSTROPHE: Final = re.compile(r"(\\.|\{[^{}]*+\})|'")
+_BARE_APOSTROPHE: Final = re.compile(r"(\\.|\{[^{}]*+\}|(?<=\w)'(?=\w))|'")
 
 _DIALECT_1: Final = """
     start: [intersection | STAR]
@@ -79,8 +91,9 @@ def _tokenize(text: str, dialect: int) -> list[Token]:
         text = _BARE_APOSTROPHE.sub(lambda found: found[1] or " ", text)
     tokens = []
     for found in _TOKEN.finditer(text):
-        tokens.append(Token(found.lastgroup or "", found[0], found.start()))
-        if found.lastgroup == "INVALID":
+        kind, value = found.lastgroup or "", found[0]
+        tokens.append(Token(kind, strip_trailing_punctuation(value) if kind == "TERM" else value, found.start()))
+        if kind == "INVALID":
             raise error_at(tokens[-1])
         if len(tokens) > TOKENS_MAX:
             raise CommandError(f"The query has more than {TOKENS_MAX} tokens")

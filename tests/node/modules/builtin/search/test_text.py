@@ -29,7 +29,7 @@ SPELLINGS = {
 }
 WORDS = [
     *" ".join(SPELLINGS.values()).split(),
-    *["3.11", "-5", "1.2.3", "3.11rc1", "v2.0", "1,000", "2024-01-15", "covid-19"],
+    *["3.11", " -5 ", "1.2.3", "3.11rc1", "v2.0", "1,000", "2024-01-15", "covid-19"],
     *["baker’s", "the", "running", "a_b", "İzmir", "🍕", "❤️", "m²", "c++", "x≠y", "Ⓜ️", "ταΐζω"],
 ]
 SEPARATORS = " \n,.!?/&#“”„«»‘’—–…¿¡،؟।։־、，€™°\xa0\u2009\u200b\u3000"
@@ -119,3 +119,63 @@ def test_slop_equals_a_scan_and_stems_no_document(searched_words_max: int, monke
             for slop in max(gaps[key] - 1, 0), gaps[key] % 999:
                 found = find(node, "run cat", "SLOP", slop, "SCORER", rng.choice(["BM25", "TFIDF"]))
                 assert found.split() == sorted(each for each in gaps if gaps[each] <= slop)
+
+
+@pytest.mark.parametrize("dialect", [1, 2])
+def test_minimum_lengths_count_bytes(dialect: int) -> None:
+    node = Node()
+    ask(node, "FT.CREATE", "idx", "LANGUAGE", "russian", "SCHEMA", "t", "TEXT", "g", "TAG")
+    node.ask("HSET", "k", "t", "김하늘 éa еды", "g", "김하늘,éa")
+    for pattern in "김*", "*늘", "*하*", "é*":
+        assert find(node, pattern, "DIALECT", dialect) == find(node, f"@g:{{{pattern}}}", "DIALECT", dialect) == "k"
+    assert find(node, "еда", "DIALECT", dialect) == find(node, "$p*", "PARAMS", 2, "p", "김") == "k"
+    assert find(node, "*a", "DIALECT", dialect) == find(node, "@g:{*a}", "DIALECT", dialect) == ""
+
+
+@pytest.mark.parametrize("dialect", [1, 2, 3, 4])
+def test_word_with_punctuation_is_one_term(dialect: int) -> None:
+    node = Node()
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "t", "TEXT", "u", "TEXT")
+    node.ask("HSET", "apart", "t", "known fact well")
+    node.ask("HSET", "first", "t", "well fact")
+    node.ask("HSET", "split", "t", "well fact", "u", "known")
+    for mark in [*"-'’./,&+#=!?~–", "--", "://", "++-"]:
+        word = f"well{mark}known"
+        node.ask("HSET", "t", "t", f"a {word} fact")
+        node.ask("HSET", "u", "u", word)
+        expected = {
+            word: "t u",
+            f"{word},": "t u",
+            f'"{word} fact"': "t",
+            f"({word} fact)=>{{$slop: 0; $inorder: true}}": "t",
+            f"-{word}": "apart first split",
+            f"fact -{word}": "apart first split",
+            f"@u:{word}": "u",
+            f"-@u:{word}": "apart first split t",
+            f"missing|{word}": "t u",
+            f"well{mark}k*": "t u",
+            f"-well{mark}kno*": "apart first split",
+            f"@t:*ell{mark}known": "t",
+            f"*l{mark}k*": "t u",
+            f"%wall{mark}knwn%": "t u",
+        }
+        if mark not in "'?" and dialect > 1:
+            expected[f"w'w?ll{mark}k*n'"] = "t u"
+        assert {query: find(node, query, "DIALECT", dialect) for query in expected} == expected
+
+
+@pytest.mark.parametrize("dialect", [1, 2])
+def test_minus_negates_only_at_the_start_of_a_clause(dialect: int) -> None:
+    node = Node()
+    ask(node, "FT.CREATE", "idx", "SCHEMA", "t", "TEXT", "n", "NUMERIC")
+    node.ask("HSET", "a", "t", "foo l'air built-in 5")
+    node.ask("HSET", "b", "t", "foo bar l'eau 2024-01-15 10:30 ada@example.com", "n", 1)
+    node.ask("HSET", "c", "t", r"e\-mail baker 世界 你好")
+    expected = {
+        **dict.fromkeys(["foo -bar", "foo - bar", "foo-(bar)", 'foo-"bar"', "foo-@t:bar", "(foo)-bar"], "a"),
+        **dict.fromkeys(["foo -l'eau", "foo -2024-01-15", "foo-@n:[1 1]", "foo -5", "built-in*"], "a"),
+        **dict.fromkeys(["foo- bar", "foo and/or bar", "foo@n:[1 1]", "bar the,", "10:30", "ada@example.com"], "b"),
+        **dict.fromkeys(["e-mail", "e-mail.", "e-ma*", r"e\-ma*", "你好，世界"], "c"),
+        "baker's": "",
+    }
+    assert {query: find(node, query, "DIALECT", dialect) for query in expected} == expected
