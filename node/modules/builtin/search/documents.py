@@ -31,12 +31,16 @@ class IndexingBudget:
         self._limit_bytes = _INDEXED_MIN_BYTES
         self._used_bytes = 0
 
+    @property
+    def is_exceeded(self) -> bool:
+        return self._used_bytes > self._limit_bytes
+
     def spend(self, size_bytes: int) -> None:
         """Count values that are about to be indexed. Raise CommandError if they are too many."""
         self._used_bytes += size_bytes
         if self._used_bytes > self._limit_bytes == _INDEXED_MIN_BYTES:  # Most documents need not be measured.
             self._limit_bytes += _INDEXED_FACTOR * self._document.measure()
-        if self._used_bytes > self._limit_bytes:
+        if self.is_exceeded:
             raise CommandError(
                 f"The attributes read more than {_INDEXED_FACTOR} times the size of the document: "
                 "index each value under fewer attributes"

@@ -29,8 +29,8 @@ class Index:
         deleted: Those of deleted documents, which `select_slots` hides until `purge_one` has freed them.
         scores: The score that each document has regardless of the query.
         top_frequencies: The weighted frequency of each document's most frequent word, if there are TEXT fields.
-        failures: The reason for each key that cannot be indexed, from the oldest.
-        unbuilt: The fields that `extend` has added, until `finish_extension`. They make no document invalid yet.
+        failures: The reason for each key that is not indexed, or not in all of its fields, from the oldest.
+        unbuilt: The fields that `extend` has added, until `finish_extension`.
     """
 
     def __init__(self, database: Database, schema: Schema) -> None:
@@ -42,7 +42,6 @@ class Index:
         self.failures: dict[bytes, str] = {}
         self.fields: dict[bytes, FieldIndex] = {}
         self.unbuilt: list[bytes] = []
-        self._deferred_failures: set[bytes] = set()
         self._database = database
         self._filter = None if schema.filter is None else compile_expression(schema.filter)
         self._keys: list[bytes] = []
@@ -62,11 +61,9 @@ class Index:
         self.unbuilt += [name for name in schema.fields if name not in self.fields]
         self._adopt(schema)
 
-    def finish_extension(self) -> set[bytes]:
-        """Treat all fields as built. Return the keys that this makes invalid, which need another `update`."""
-        keys = self._deferred_failures
-        self.unbuilt, self._deferred_failures = [], set()
-        return keys
+    def finish_extension(self) -> None:
+        """Treat all fields as built."""
+        self.unbuilt = []
 
     def _adopt(self, schema: Schema) -> None:
         self.schema = schema
@@ -130,17 +127,17 @@ class Index:
         return [int(text.lengths.array[ids].sum()) for text in self.texts]
 
     def select_failures(self, slots: int) -> list[bytes]:
-        """Return the keys in a bitmap of slots that cannot be indexed."""
+        """Return the keys in a bitmap of slots that have `failures`."""
         return [key for key in self.failures if slots >> self._database.slot_of(key) & 1]
 
     def update(self, key: bytes, *, only_unbuilt: bool = False) -> None:
         """Index a key as it is now. A new document always gets all fields. Call `finish_updates` afterwards."""
-        self.failures.pop(key, None)
-        self._deferred_failures.discard(key)
+        if not (only_unbuilt := only_unbuilt and key in self.ids):
+            self.failures.pop(key, None)
         document = read_document(self._database, self.schema, key)
         try:
             if document is not None and self._passes_filter(key, document, budget := IndexingBudget(document)):
-                self._put(key, document, budget, only_unbuilt=only_unbuilt and key in self.ids)
+                self._put(key, document, budget, only_unbuilt=only_unbuilt)
                 return
         except CommandError as error:
             self.failures[key] = error.message
@@ -186,18 +183,18 @@ class Index:
         store(self.scores, doc_id, score)
         for each in self.fields.values():
             field = each.field
+            is_built = only_unbuilt and field.name not in self.unbuilt
             try:
-                values = document.find(field.path)
+                values = [] if budget.is_exceeded else document.find(field.path)
                 budget.spend(each.weigh(values))  # Built fields count too, so the result does not depend on history.
-                if only_unbuilt and field.name not in self.unbuilt:
-                    continue
-                each.set(doc_id, each.parse(values, language))
-            except CommandError:
-                if field.name not in self.unbuilt:
-                    raise
-                self._deferred_failures.add(key)
+                if not is_built:
+                    each.set(doc_id, each.parse(values, language))
+            except CommandError as error:
+                self.failures.setdefault(key, error.message)
                 values = []
                 each.set(doc_id, ())
+            if is_built:
+                continue
             if "INDEXMISSING" in field.flags:
                 (each.missing.add if all(value is None for value in values) else each.missing.discard)(doc_id)
             if "SORTABLE" in field.flags and field.type != NUMERIC:

@@ -144,7 +144,7 @@ class Indexer:
                     self._track_expiry(key)
             elif build.cursor is None or not len(self._database):
                 self._build = None
-                self._changed |= index.finish_extension()
+                index.finish_extension()
             else:
                 index.finish_updates()  # Its memory must count before it grows further.
                 cursor, keys = self._database.scan(build.cursor, _SCAN_COUNT)

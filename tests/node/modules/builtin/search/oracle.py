@@ -95,7 +95,9 @@ class Oracle:
     def __init__(self, rng: Random, stored: dict[str, Document]) -> None:
         self.rng = rng
         self.documents = {
-            key: each for key, each in stored.items() if key.startswith("doc:") and "invalid" not in each.get("n", ())
+            key: {name: values for name, values in each.items() if "invalid" not in values}
+            for key, each in stored.items()
+            if key.startswith("doc:")
         }
         self.texts = [*map(list_words, self.documents.values())]
         self.length = sum(WEIGHTS[name] for words in self.texts for name, _ in words)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.node import Node
 
-from .support import ask
+from .support import ask, find
 
 WORDS = ",".join(f"{n:03}" for n in range(1000))
 VECTOR = "VECTOR HNSW 8 TYPE INT8 DIM 1 DISTANCE_METRIC L2 M 512"
@@ -52,7 +52,7 @@ def test_document_beyond_the_budget_is_an_indexing_error(
         *list_attributes(path, kind, range(count)),
     )
     ask(node, *write)
-    assert read_status(node) == (0, 1, b"The attributes read more")
+    assert read_status(node) == (1, 1, b"The attributes read more")
 
 
 @pytest.mark.parametrize(("count", "failures"), [(10, 0), (11, 1)])
@@ -64,7 +64,8 @@ def test_budget_does_not_depend_on_the_history_of_an_index(count: int, failures:
     ask(altered, "FT.CREATE", "idx", "SCHEMA", *list_attributes("f", "TAG", range(6)))
     assert read_status(altered)[:2] == (1, 0)
     ask(altered, "FT.ALTER", "idx", "SCHEMA", "ADD", *list_attributes("f", "TAG", range(6, count)))
-    assert read_status(created)[:2] == read_status(altered)[:2] == (1 - failures, failures)
+    assert read_status(created)[:2] == read_status(altered)[:2] == (1, failures)
+    assert find(created, f"@a{count - 1}:{{007}}") == find(altered, f"@a{count - 1}:{{007}}") == "doc" * (not failures)
 
 
 def test_key_can_be_in_a_limited_number_of_indexes(node: Node) -> None:

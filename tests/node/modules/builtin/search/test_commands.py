@@ -1,5 +1,6 @@
 """What the generated tests leave out: syntax, options, replies, errors, permissions and the life of an index."""
 
+import json
 import shlex
 import struct
 from typing import Any
@@ -61,7 +62,8 @@ def test_query_syntax(node: Node) -> None:
         ("world hello", "INORDER", ""),
         ("$x | $y", "PARAMS 4 x e-mail y big-world", "a b"),
         ("$x", "PARAMS 2 x world-big", ""),
-        ("hello-big", "", "b"),
+        ("hello-big", "", "a"),
+        ("hello -big", "", "b"),
         (r"e\-mail", "", "b"),
         ('@u:"" | @g:{""}', "", "b c"),
         (r"@g:{ new york } @g:{x\-1} @g:{*ork} @g:{w'x?1'} @c:{A}", "", "a"),
@@ -151,12 +153,58 @@ def test_documents_choose_their_language_score_and_membership(node: Node) -> Non
     assert find(node, "*") == ""
 
 
-def test_info_counts_documents_that_cannot_be_indexed(node: Node) -> None:
-    node.ask("HSET", "a", "v", "too long")
+@pytest.mark.parametrize("is_added", [False, True], ids=["created", "altered"])
+@pytest.mark.parametrize(
+    ("kind", "valid", "invalid", "query"),
+    [
+        ("NUMERIC", "1", ["", "1,5", "nan"], "@f:[-inf inf]"),
+        ("GEO", "1,1", ["", "1,91", "here"], "@f:[1 1 1 km]"),
+        ("VECTOR FLAT 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", "a", ["", "ab"], "*=>[KNN 5 @f $v]"),
+        ("NUMERIC", [1], ["", True, [1, "2"], {}], "@f:[-inf inf]"),
+        ("GEO", ["1,1"], ["", 5], "@f:[1 1 1 km]"),
+        ("VECTOR HNSW 6 TYPE INT8 DIM 1 DISTANCE_METRIC L2", [1], ["", [], [1, 2], ["a"]], "*=>[KNN 5 @f $v]"),
+        ("TEXT SORTABLE", ["word"], [5, {}], "@f:word"),
+        ("TAG SORTABLE", ["word"], [5, {}], "@f:{word}"),
+    ],
+)
+def test_invalid_value_leaves_the_other_fields_indexed(
+    kind: str, valid: Any, invalid: list[Any], query: str, is_added: bool
+) -> None:
+    node, is_json = Node(), isinstance(valid, list)
+
+    def write(value: Any) -> None:
+        if is_json:
+            node.ask("JSON.SET", "k", "$", json.dumps({"t": "tea", "f": value, "g": "red"}))
+        else:
+            node.ask("HSET", "k", "t", "tea", "f", value, "g", "red")
+
+    def check(*, is_valid: bool) -> None:
+        assert find(node, "tea @g:{red}") == find(node, "*", "SORTBY", "f") == "k"
+        assert find(node, query, "PARAMS", 2, "v", "a") == "k" * is_valid
+        assert find(node, "ismissing(@f)") == "k" * (not is_valid)
+        assert run(node, "FT.AGGREGATE idx * LOAD 1 @f GROUPBY 1 @g REDUCE SUM 1 @f")[0] == 1
+        info = to_dict(run(node, "FT.INFO idx"))
+        assert (info[b"num_docs"], info[b"hash_indexing_failures"]) == (1, not is_valid)
+        assert info[b"Index Errors"][5] == (b"N/A" if is_valid else b"k")
+
+    root = "$." * is_json
+    first, last = f"{root}t AS t TEXT {root}f AS f {kind} INDEXMISSING", f"{root}g AS g TAG"
+    write(invalid[0])
+    run(node, f"FT.CREATE idx ON {'JSON' if is_json else 'HASH'} SCHEMA {first} {last * (not is_added)}")
+    if is_added:
+        assert find(node, "tea") == "k"
+        run(node, f"FT.ALTER idx SCHEMA ADD {last}")
+    check(is_valid=False)
+    for value in invalid:
+        write(valid)
+        check(is_valid=True)
+        write(value)
+        check(is_valid=False)
+
+
+def test_key_that_changes_its_type_leaves_the_index(node: Node) -> None:
     node.ask("SET", "b", "no longer a hash")
-    assert find(node, "*") == "c"
-    info = to_dict(run(node, "FT.INFO idx"))
-    assert (info[b"num_docs"], info[b"hash_indexing_failures"], info[b"Index Errors"][5]) == (1, 1, b"a")
+    assert find(node, "*") == "a c"
 
 
 def test_info_counts_a_backlog_of_writes() -> None:

@@ -108,7 +108,7 @@ def test_writers_wait_for_an_index_that_they_outrun(
     assert not pauses.active
 
 
-def test_altered_index_keeps_its_documents_until_the_build_ends(node: Node) -> None:
+def test_altered_index_keeps_documents_with_invalid_values_in_new_fields(node: Node) -> None:
     rng = Random(0)
     for each in range(0, 300, 9):
         node.ask("HSET", f"d{each}", rng.choice("nv"), "invalid")
@@ -116,16 +116,15 @@ def test_altered_index_keeps_its_documents_until_the_build_ends(node: Node) -> N
     ask(node, "FT.CREATE", "after", "SCHEMA", "t", "TEXT", *ADDED.split())
     run_tasks(node)
     ask(node, "FT.ALTER", "idx", "SCHEMA", "ADD", *ADDED.split())
-    oracle = "before"
-    while oracle == "before":
+    while get_indexer(node).estimate_progress() < 1:
         command, *args = rng.choice(["DEL", "PEXPIRE 3", "HSET n 1", "HSET n invalid", "HDEL v"]).split()
         node.ask(command, f"d{rng.randrange(330)}", *args)
         node.advance(1)
         node.ask("CONFIG", "SET", "maxmemory", rng.choice([0, 1000]))
         get_indexer(node).build()
         node.ask("CONFIG", "SET", "maxmemory", 0)
-        oracle = "before" if get_indexer(node).estimate_progress() < 1 else "after"
-        assert ask(node, "FT.SEARCH", "idx", "*")[0] == ask(node, "FT.SEARCH", oracle, "*")[0]
+        assert ask(node, "FT.SEARCH", "idx", "*")[0] == ask(node, "FT.SEARCH", "before", "*")[0]
+    assert ask(node, "FT.INFO", "idx")[-1][1] == ask(node, "FT.INFO", "after")[-1][1] > 0
 
 
 def test_altered_index_answers_for_old_fields_and_ends_like_a_new_one(node: Node) -> None:
