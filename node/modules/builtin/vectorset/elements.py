@@ -18,7 +18,6 @@ PAYLOAD_MAX_BYTES = 500 << 20
 """The DUMP payload of the largest set still fits in one argument of RESTORE."""
 FILTER_TIMEOUT_SECONDS = 5
 
-_FILTER_EF_PER_RESULT: Final = 100
 _PAYLOAD_BYTES_PER_ELEMENT: Final = 16
 _SET_OVERHEAD_BYTES: Final = 3000
 _ELEMENT_OVERHEAD_BYTES: Final = 140
@@ -152,13 +151,12 @@ class Elements:
                 if len(found) == options.count:
                     break
             if monotonic() > deadline:
-                raise CommandError(f"FILTER took more than {FILTER_TIMEOUT_SECONDS} seconds: lower FILTER-EF")
+                raise CommandError(f"FILTER took more than {FILTER_TIMEOUT_SECONDS} seconds: limit it with FILTER-EF")
         return sorted(found)
 
     def _find_candidates(self, query: Array, options: SearchOptions) -> Iterator[tuple[float, bytes]]:
         """Yield the elements that a filter may examine, from ever wider searches."""
-        effort = options.filter_ef or options.count * _FILTER_EF_PER_RESULT
-        limit = len(self.ids) if options.is_exact else max(effort, options.count)
+        limit = len(self.ids) if options.is_exact or not options.filter_ef else max(options.filter_ef, options.count)
         count = min(8 * options.count, limit)
         seen: set[bytes] = set()
         while True:

@@ -15,6 +15,8 @@ import redis
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.node.modules.builtin.vectorset import elements
 
+from tests.node.modules.builtin.search.support import ask, find
+from tests.node.modules.builtin.search.test_stalls import run_tasks
 from tests.support.node import Node
 from tests.support.processes import Processes, wait_until
 
@@ -116,8 +118,24 @@ def test_filter_examines_the_closest_elements(node: Node) -> None:
     for number in range(150):
         node.ask("VADD", "k", "VALUES", 2, 100, number, number, "NOQUANT", "SETATTR", f'{{"n": {number}}}')
     query = ("VSIM", "k", "ELE", 0, "COUNT", 1, "FILTER", ".n >= 120")
-    assert node.ask(*query) == node.ask(*query, "FILTER-EF", 120) == node.ask(*query, "TRUTH", "EPSILON", 0.1) == []
-    assert node.ask(*query, "FILTER-EF", 121) == node.ask(*query, "TRUTH") == [b"120"]
+    assert node.ask(*query, "FILTER-EF", 120) == node.ask(*query, "TRUTH", "EPSILON", 0.1) == []
+    assert node.ask(*query) == node.ask(*query, "FILTER-EF", 121) == node.ask(*query, "TRUTH") == [b"120"]
+
+
+def test_selective_filter_finds_every_match_in_a_graph(node: Node) -> None:
+    vectors = np.random.default_rng(0).normal(size=(3000, 4)).astype("<f4")
+    schema = "g TAG v VECTOR HNSW 8 TYPE FLOAT32 DIM 4 DISTANCE_METRIC COSINE EF_CONSTRUCTION 10"
+    ask(node, "FT.CREATE", "idx", "SCHEMA", *schema.split())
+    for number, vector in enumerate(vectors):
+        node.ask("VADD", "k", "FP32", vector.tobytes(), number, "EF", 10, "SETATTR", f'{{"g": {number % 300}}}')
+        node.ask("HSET", number, "g", number % 300, "v", vector.tobytes())
+    run_tasks(node)
+    assert node.ask("VINFO", "k")[-1] == 0
+    expected, query = sorted(b"%d" % number for number in range(7, 3000, 300)), vectors[0].tobytes()
+    for count in 10, 25:
+        assert sorted(node.ask("VSIM", "k", "FP32", query, "COUNT", count, "FILTER", ".g == 7")) == expected
+        found = find(node, f"@g:{{7}}=>[KNN {count} @v $v]", "PARAMS", 2, "v", query, "LIMIT", 0, count)
+        assert found.encode().split() == expected
 
 
 def test_limits(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,7 +146,7 @@ def test_limits(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "longer than" in node.error(*query, " " * 70_000)
     assert "out of range" in node.error("VRANDMEMBER", "q8", -(2**63))
     monkeypatch.setattr(elements, "FILTER_TIMEOUT_SECONDS", -1)
-    assert "lower FILTER-EF" in node.error(*query, "0")
+    assert "limit it with FILTER-EF" in node.error(*query, "0")
     monkeypatch.setattr(elements, "PAYLOAD_MAX_BYTES", 100_020)
     before = dump(node)
     assert "would exceed" in node.error("VADD", "q8", "VALUES", 1, 1, "b")
