@@ -55,9 +55,9 @@ def changes_definitions(args: list[bytes]) -> bool:
 def deletes_documents(args: list[bytes]) -> bool:
     """Return whether a command that `changes_definitions` also deletes keys."""
     verb, options = _search_verb(args), [arg.upper() for arg in args[2:]]
-    return (
-        b"DD" in options if verb.startswith(b"DROPINDEX") else verb.startswith(b"DROP") and b"KEEPDOCS" not in options
-    )
+    if verb.startswith(b"DROPINDEX"):
+        return b"DD" in options
+    return verb.startswith(b"DROP") and {b"KEEPDOCS", b"_FORCEKEEPDOCS"}.isdisjoint(options)
 
 
 class Definition(NamedTuple):

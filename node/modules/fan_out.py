@@ -16,7 +16,7 @@ import msgpack
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from ..execution.client import Client
+from ..execution.client import CLIENT_TRUSTED, Client
 from ..execution.command import Command
 from ..execution.scope import SPANS_SHARDS, database_slots, served_slots, serves_database
 from ..host.system import HOST
@@ -34,6 +34,7 @@ from .shard_functions import (
     NOT_SERVED,
     Answer,
     Outcome,
+    ShardContext,
     ShardFunction,
 )
 
@@ -332,6 +333,27 @@ class Coordinator(Context):
         return CommandError("A cluster-wide command can call other commands only in its shard functions")
 
 
+class ReplayedCoordinator(Coordinator):
+    """The context of a cluster-wide command that another kind of server has logged. It concerns only this node."""
+
+    __slots__ = ()
+
+    async def run(self, start: Callable[[Coordinator], Coroutine[Any, Any, Any]]) -> Any:
+        self._begin_attempt()
+        return await start(self)
+
+    async def apply_changes(self, changes: Changes) -> None:
+        database = self._caller.db
+        metadata.replace(database, database.metadata.apply(changes, metadata.next_version(database)), None)
+
+    async def fan_out[A, R](
+        self, function: ShardFunction[A, R], argument: A, *, slot: int | None = None, skips_unserved: bool = False
+    ) -> list[R]:
+        slots = database_slots(self._caller.db.pinned_slot)
+        context = ShardContext(self._services, self._caller, self._args, slots, is_write=function.is_write)
+        return [function.function(context, argument)]
+
+
 def encode_answer(answer: Answer) -> bytes:
     return pack((answer.outcome, answer.value, slot_set.encode(answer.slots)))
 
@@ -349,10 +371,11 @@ def run_cluster_wide(
     services: Services, client: Client, args: list[bytes], start: Callable[[Coordinator], Coroutine[Any, Any, Any]]
 ) -> bytes:
     """Run a cluster-wide command and return its reply, or block the client. `start` begins one attempt."""
-    coordinator = Coordinator(services, client, args)
+    is_replayed = client.silent and client.flags & CLIENT_TRUSTED
+    coordinator = (ReplayedCoordinator if is_replayed else Coordinator)(services, client, args)
     if client.config.cluster_witness:
         raise CommandError("This node is a witness, which has no data. Send the command to another node.")
-    if not (client.may_block or serves_database(client)):
+    if not (is_replayed or client.may_block or serves_database(client)):
         raise CommandError(SPANS_SHARDS.message)
     return _Execution(client, coordinator, coordinator.run(start)).start(services, args)
 

@@ -130,6 +130,8 @@ class Modules:
             add_category(command.categories[0])
         self._table.add(module._commands)
         self._table.bind(self._services, module.name)
+        for name in module._replay_only_names:
+            self._table.rename(name, b"")
         for directive in module._directives:
             self._add_directive(directive, values.get(directive, directive._definition.default))
         self._loaded[module.name.lower()] = loaded = LoadedModule(module, source)

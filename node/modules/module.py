@@ -27,7 +27,7 @@ MetadataCheck = Callable[[bytes, Mapping[bytes, bytes]], None]
 _WORD: Final = r"[A-Za-z][\w-]*"
 _NAME: Final = re.compile(_WORD, re.ASCII)
 _DOTTED_NAME: Final = re.compile(rf"{_WORD}(\.[\w-]+)+", re.ASCII)
-_COMMAND_NAME: Final = re.compile(rf"{_WORD}(\.[\w-]+)*( {_WORD})?", re.ASCII)
+_COMMAND_NAME: Final = re.compile(rf"_?{_WORD}(\.[\w-]+)*( {_WORD})?", re.ASCII)
 
 
 class Directive[T: (bool, int, str)]:
@@ -77,6 +77,7 @@ class Module:
         self.version = version
         self.requires = requires
         self._commands: list[Command] = []
+        self._replay_only_names: list[bytes] = []
         self._has_in_place_commands = False
         self._value_types: list[ModuleType] = []
         self._directives: list[Directive[Any]] = []
@@ -103,6 +104,7 @@ class Module:
         events: Iterable[str] = (),
         precheck: Callable[[list[bytes]], None] | None = None,
         syntax: str | None = None,
+        replay_only: bool = False,
     ) -> Callable[[F], F]:
         """Register the decorated function as a command.
 
@@ -126,12 +128,15 @@ class Module:
                 the parser would.
             syntax: The arguments for COMMAND DOCS, such as "key <ON | OFF> [COUNT count]", if the function parses
                 them itself.
+            replay_only: Whether it exists only in an AOF or a primary's stream, as a form that another server logs.
 
         Raises:
             TypeError: If the signature does not describe a command.
             ValueError: If a name is invalid.
         """
         _check_name(name, _COMMAND_NAME, "command", "a name such as 'counter.add'")
+        if replay_only and " " in name:
+            raise ValueError(f"Invalid command name {name!r}: a subcommand cannot be replay-only")
         category = _check_name(category or self.name, _NAME, "category", "a word").lower()
         full_name = name.lower().replace(" ", "|")
 
@@ -152,6 +157,8 @@ class Module:
             is_cluster_wide = inspect.iscoroutinefunction(function) and not in_place
             handler.__doc__ = f"{format_syntax(name.upper(), arguments)}\n\n{function.__doc__ or ''}"
             self._has_in_place_commands |= in_place
+            if replay_only:
+                self._replay_only_names.append(full_name.encode())
             self._commands.append(
                 Command(
                     name=full_name,

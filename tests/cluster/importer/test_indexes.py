@@ -53,6 +53,9 @@ def test_replicated_search_commands_are_classified() -> None:
     assert not any(changes_definitions(reply(line)) for line in ("FT.SUGADD k a 1", "DRAFT.CREATE k"))
     assert all(deletes_documents(reply(line)) for line in ("FT._DROPINDEXIFX i dd", "FT.DROP i"))
     assert not any(deletes_documents(reply(line)) for line in ("FT.DROPINDEX DD", "FT.DROP i KEEPDOCS"))
+    assert not any(
+        deletes_documents(reply(f"{name} i _FORCEKEEPDOCS")) for name in ("FT._DROPIFX", "_FT._DROPINDEXIFX")
+    )
 
 
 @pytest.mark.system

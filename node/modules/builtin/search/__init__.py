@@ -9,8 +9,8 @@ A query takes these steps:
 3. It fans out `Query.pack()`. Each shard passes that to `shard.find_matches`, and loads fields from the `Matches`.
 """
 
-from . import commands, suggestions
+from . import commands, replayed, suggestions
 from .aggregate import commands as aggregate_commands
 from .base import module
 
-__all__ = ["aggregate_commands", "commands", "module", "suggestions"]
+__all__ = ["aggregate_commands", "commands", "module", "replayed", "suggestions"]

@@ -1,7 +1,7 @@
 """The commands that define and search indexes. Each imports its implementation when it first runs."""
 
 import importlib
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any, Final
 
 from pyredis_cluster.node.modules.api import OK, CommandError, Context, NotReadyError, Status, encode_text
@@ -23,8 +23,17 @@ async def create_index(context: Context, index: bytes, definition: list[bytes]) 
 
     if catalog.INDEX + index in context.metadata or catalog.ALIAS + index in context.metadata:
         raise CommandError("Index already exists")
-    await catalog.extend_definition(context, index, definition)
+    await catalog.extend_definition(context, index, _without_skipped_scan(context, definition))
     return OK
+
+
+def _without_skipped_scan(context: Context, args: list[bytes]) -> list[bytes]:
+    """Remove SKIPINITIALSCAN from what Redis has logged. An index is derived from all keys, whenever it is created."""
+    if context.is_replaying:
+        for position, word in enumerate(takewhile(b"SCHEMA".__ne__, map(bytes.upper, args))):
+            if word == b"SKIPINITIALSCAN":
+                return [*args[:position], *args[position + 1 :]]
+    return args
 
 
 @module.shard_function()
@@ -40,6 +49,7 @@ async def alter_index(context: Context, index: bytes, change: list[bytes]) -> St
     """Adds attributes to an index, and builds them in the background."""
     from . import catalog
 
+    change = _without_skipped_scan(context, change)
     schema, args = catalog.resolve(context, index), Arguments(change)
     if args.accept("SKIPINITIALSCAN"):
         raise unsupported("SKIPINITIALSCAN")
@@ -157,8 +167,8 @@ async def update_synonyms(context: Context, index: bytes, group: bytes, terms: l
     """Adds terms to a group of synonyms."""
     from . import analysis, catalog
 
-    schema = catalog.resolve(context, index)
-    if terms[0].upper() == b"SKIPINITIALSCAN":
+    schema, terms = catalog.resolve(context, index), _without_skipped_scan(context, terms)
+    if terms and terms[0].upper() == b"SKIPINITIALSCAN":
         raise unsupported("SKIPINITIALSCAN")
     if len(group) > _GROUP_MAX_BYTES:  # It is stored with each term.
         raise CommandError(f"The ID of a synonym group is limited to {_GROUP_MAX_BYTES} bytes")
