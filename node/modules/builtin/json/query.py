@@ -1,4 +1,4 @@
-"""General JSONPath queries: RFC 9535, with Redis's `=~` operator and its more liberal member names.
+"""General JSONPath queries: RFC 9535, with Redis's `=~`, its comparisons of several values and its looser syntax.
 
 python-jsonpath parses and type-checks a query, and `_Evaluation` walks its syntax tree. The library's own evaluator
 has no limit on its work, links its matches in reference cycles, and uses a backtracking regex engine.
@@ -25,7 +25,11 @@ from .values import CONTAINERS, NUMBERS, parse
 
 _NESTING: Final = {tokens.TOKEN_LBRACKET: 1, tokens.TOKEN_LPAREN: 1, tokens.TOKEN_RBRACKET: -1, tokens.TOKEN_RPAREN: -1}
 _CONDITIONS: Final = expressions.GroupExpression, expressions.InfixExpression, expressions.PrefixExpression
+_QUERIES: Final = expressions.RelativeFilterQuery, expressions.RootFilterQuery
 _DESCENDANT_NAME: Final = "DESCENDANT_NAME"
+_KEYWORD: Final = "KEYWORD"
+_KEYWORD_KINDS: Final = {"true": tokens.TOKEN_TRUE, "false": tokens.TOKEN_FALSE, "null": tokens.TOKEN_NIL}
+_STRING_ESCAPE: Final = re.compile(r"""\\(['"])|((?:\\u[0-9a-fA-F]{4})+|\\[\\/bfnrt])""")
 
 _REGEX_OPTIONS: Final = re2.Options()
 _REGEX_OPTIONS.log_errors = False
@@ -37,18 +41,21 @@ _STEPS_PER_REGEX_CALL: Final = 10
 
 
 class _Lexer(Lexer):
-    strict_key_pattern = r"[-+/%$^:~\w\x80-\U0010ffff]+"
+    strict_key_pattern = r"""[^\x00-\x20.,*?!&|<=>()\[\]'"]+"""
 
     def compile_strict_rules(self) -> re.Pattern[str]:
         rules = super().compile_strict_rules()
         name = rf"(?<=\.\.)(?P<{_DESCENDANT_NAME}>{self.strict_key_pattern})"
-        return re.compile(f"{name}|(?P<{tokens.TOKEN_RE}>=~)|{rules.pattern}", rules.flags)
+        keyword = rf"(?P<{_KEYWORD}>(?i:true|false|null)\b)"
+        return re.compile(f"{name}|{keyword}|(?P<{tokens.TOKEN_RE}>=~)|{rules.pattern}", rules.flags)
 
     def tokenize(self, path: str) -> Iterator[tokens.Token]:
-        """Accept `$.[0]` and `$..null`, and keep the parser and the evaluator far from Python's recursion limit."""
+        """Accept `$.[0]`, `$..null`, `$[01]`, `True` and any spaces. Stay far from Python's recursion limit."""
         found: list[tokens.Token] = []
         nesting = operators = 0
         for token in super().tokenize(path):
+            if token.kind == tokens.TOKEN_WHITESPACE:
+                continue
             nesting += _NESTING.get(token.kind, 0)
             operators += token.kind in Parser.BINARY_OPERATORS or token.kind in Parser.PREFIX_OPERATORS
             if nesting > PATH_NESTING_MAX or operators > PATH_OPERATORS_MAX:
@@ -58,6 +65,12 @@ class _Lexer(Lexer):
                 found.pop()
             elif token.kind == _DESCENDANT_NAME:
                 token.kind = tokens.TOKEN_NAME
+            elif token.kind == _KEYWORD:
+                token.kind = _KEYWORD_KINDS[token.value.lower()]
+            elif token.kind == tokens.TOKEN_INT and previous == tokens.TOKEN_INT:
+                raise ValueError(f"unexpected token {token.value!r}")
+            elif token.kind == tokens.TOKEN_INT and token.value.removeprefix("-").isdigit():
+                token.value = str(int(token.value))
             elif previous == tokens.TOKEN_COMMA and token.kind == tokens.TOKEN_COLON:
                 # The parser looks two tokens ahead for a colon, and would take the 0 in `[0,:2]` for a slice's start.
                 found.append(tokens.Token(tokens.TOKEN_WHITESPACE, " ", token.index, path))
@@ -88,6 +101,14 @@ class _Parser(Parser):
             raise ValueError("a condition cannot be compared. To negate a comparison, put it in parentheses")
         return parsed
 
+    def _raise_for_non_comparable_function(self, expr: expressions.BaseExpression, token: tokens.Token) -> None:
+        if not isinstance(expr, _QUERIES):
+            super()._raise_for_non_comparable_function(expr, token)
+
+    def _decode_string_literal(self, token: tokens.Token) -> str:
+        """Keep the backslash of an escape that JSON lacks, such as a regular expression's."""
+        return _STRING_ESCAPE.sub(lambda found: found[1] or parse(f'"{found[2]}"'.encode()), token.value)
+
     def parse_list_literal(self, stream: TokenStream) -> expressions.BaseExpression:
         raise ValueError("array literals are not supported")
 
@@ -99,6 +120,8 @@ class _Parser(Parser):
 class _Environment(JSONPathEnvironment):
     lexer_class = _Lexer
     parser_class = _Parser
+    max_int_index = 2**63 - 1
+    min_int_index = -(2**63)
 
 
 _ENVIRONMENT: Final = _Environment(strict=True)
@@ -190,7 +213,7 @@ class _Evaluation:
         if kind is expressions.PrefixExpression:
             return not self._test(expression.right, current)
         if kind is not expressions.InfixExpression:
-            if kind in (expressions.RelativeFilterQuery, expressions.RootFilterQuery):
+            if kind in _QUERIES:
                 return bool(self._find(expression, current))
             return self._evaluate(expression, current) is True
         left, operator, right = expression.left, expression.operator, expression.right
@@ -198,7 +221,19 @@ class _Evaluation:
             return self._test(left, current) and self._test(right, current)
         if operator == "||":
             return self._test(left, current) or self._test(right, current)
-        return self._compare(self._evaluate(left, current), operator, self._evaluate(right, current))
+        lefts, rights = self._list_operands(left, current), self._list_operands(right, current)
+        if len(lefts) == len(rights) == 1:
+            return self._compare(lefts[0], operator, rights[0])
+        self._budget.spend(len(lefts) * len(rights))
+        return any(self._compare(a, operator, b) for a in lefts for b in rights)
+
+    def _list_operands(self, expression: Any, current: Match) -> list[Any]:
+        """Return the values of one side of a comparison, which holds if it does for any of them."""
+        if type(expression) not in _QUERIES:
+            return [self._evaluate(expression, current)]
+        self._budget.spend(1)
+        values = [match.value for match in self._find(expression, current)]
+        return values or ([ABSENT] if expression.path.singular_query() else [])
 
     def _find(self, expression: Any, current: Match) -> list[Match]:
         return self.run(expression.path, self._root if type(expression) is expressions.RootFilterQuery else current)
@@ -207,7 +242,7 @@ class _Evaluation:
         """Return the value of an operand, or ABSENT."""
         self._budget.spend(1)
         kind = type(expression)
-        if kind in (expressions.RelativeFilterQuery, expressions.RootFilterQuery):
+        if kind in _QUERIES:
             matches = self._find(expression, current)
             return matches[0].value if len(matches) == 1 else ABSENT
         if kind is expressions.FunctionExtension:

@@ -366,3 +366,52 @@ def test_commands_leave_no_reference_cycles(node: Node) -> None:
         assert gc.collect() < 20
     finally:
         gc.enable()
+
+
+@pytest.mark.parametrize("name", ["#text", "@type", "a#b", "user@host", "{id}", "a;b", "True"])
+def test_punctuation_after_a_dot_is_part_of_a_name(node: Node, name: str) -> None:
+    assert node.ask("JSON.SET", "k", f"$.o.{name}", "7") == b"OK"
+    for path in (f"$.o['{name}']", f"$..{name}", f"$[?(@.{name}==7)].{name}"):
+        assert node.ask("JSON.GET", "k", path) == b"[7]", path
+    assert node.ask("JSON.GET", "k", f"o.{name}") == b"7"
+
+
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        ('@.tags[*]=="red"', [0, 1]),
+        ('"blue"==@.tags[*]', [1]),
+        ('@.tags[*]!="red"', [1]),
+        ('!(@.tags[*]=="red")', [2, 3]),
+        ('@.tags[*]=~"^r"', [0, 1]),
+        ("@..n>2", [3]),
+        ("@.tags[*]==$[1].tags[0:1]", [1]),
+        ("@.tags[*]==@.absent", []),
+        ("@[ 'id' ] == 01", [1]),
+        ("@.ok==True || @.ok==NULL", [0, 1]),
+        (r'@.text=~"^\d+\.\d$"', [2]),
+        (r'@.text=~"^\\d"', [2]),
+        (r'@.text=="it\'s \ud83c\udf55\n"', [3]),
+    ],
+)
+def test_filter_means_what_it_does_in_redis(node: Node, condition: str, expected: list[int]) -> None:
+    items = [
+        {"tags": ["red"], "ok": True},
+        {"tags": ["blue", "red"], "ok": None},
+        {"tags": [], "text": "12.5"},
+        {"a": {"n": 1}, "b": {"n": 3}, "text": "it's 🍕\n"},
+    ]
+    node.ask("JSON.SET", "k", "$", json.dumps([{"id": number, **item} for number, item in enumerate(items)]))
+    assert json.loads(node.ask("JSON.GET", "k", f"$[?({condition})].id")) == expected
+
+
+def test_spaces_and_long_numbers_do_not_change_a_path(node: Node) -> None:
+    assert node.ask("JSON.SET", "k", "$.o[ 'new' ] ", "7") == b"OK"
+    assert node.ask("JSON.GET", "k", "$.o.new") == b"[7]"
+    assert node.ask("JSON.GET", "k", f"$.a[03:{2**63 - 1}]") == b"[[2]]"
+
+
+@pytest.mark.parametrize("path", ["$[$.n]", "$.a[$]", "$.a[0:4 1]", r'$["\ud800"]'])
+def test_extension_of_the_library_is_rejected(node: Node, path: str) -> None:
+    assert "invalid" in node.error("JSON.DEL", "k", path)
+    assert node.ask("JSON.GET", "k") == SAMPLE.encode()
