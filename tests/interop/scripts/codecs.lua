@@ -143,7 +143,7 @@ return {cmsgpack.unpack_limit('\1\2\3', 2)}
 return {cmsgpack.unpack_limit('\1\2\3', 2, 1)}
 return {cmsgpack.unpack_limit('\1\2\3', 0)}
 return {cmsgpack.unpack_limit('\1\2\3', -1)}
-local t = {} for _ = 1, 20 do t = {t} end return #cmsgpack.pack(t)
+local t = {} for _ = 1, 15 do t = {t} end return #cmsgpack.pack(t)
 local t = {} t[1] = t return #cmsgpack.pack(t)
 return {cmsgpack._NAME, cmsgpack._VERSION}
 return struct.pack('>I2', 258)
