@@ -7,6 +7,7 @@ local concat, floor, next, pairs, rawget, select, setmetatable, tonumber, type =
     table.concat, math.floor, next, pairs, rawget, select, setmetatable, tonumber, type
 
 local INFINITY = 1 / 0
+local COPIED_PARTS_MIN = 64
 local DEFAULTS = {
     encode_max_depth = 1000, decode_max_depth = 1000, encode_number_precision = 14, encode_keep_buffer = true,
     encode_invalid_numbers = false, decode_invalid_numbers = true, decode_array_with_array_mt = false,
@@ -58,8 +59,7 @@ end
 
 local encode
 
-local function encode_table(config, parts, size, table, depth)
-    if depth > config.encode_max_depth then fail("Cannot serialise, excessive nesting (%d)", depth) end
+local function encode_members(config, parts, size, table, depth)
     local length = array_length(config, table)
     if length then
         for at = 1, length do
@@ -87,6 +87,20 @@ local function encode_table(config, parts, size, table, depth)
     end
     parts[size + 1] = separator == "{" and "{}" or "}"
     return size + 1
+end
+
+-- A large table that occurs again is copied. Tables that share their members then reach the memory limit at once.
+-- `parts` also has the span of each large table, under that table.
+local function encode_table(config, parts, size, table, depth)
+    if depth > config.encode_max_depth then fail("Cannot serialise, excessive nesting (%d)", depth) end
+    local span = parts[table]
+    if span and depth <= span.depth then
+        parts[size + 1] = concat(parts, "", span.first, span.last)
+        return size + 1
+    end
+    local last = encode_members(config, parts, size, table, depth)
+    if last - size >= COPIED_PARTS_MIN then parts[table] = {first = size + 1, last = last, depth = depth} end
+    return last
 end
 
 function encode(config, parts, size, value, depth)

@@ -1,4 +1,4 @@
--- The cmsgpack library, with the same results, limits and errors as in Redis (lua-cmsgpack 0.4.0).
+-- The cmsgpack library, with the same results and errors as in Redis (lua-cmsgpack 0.4.0), except that it packs deep tables.
 -- https://github.com/msgpack/msgpack/blob/master/spec.md
 
 local string, host, raise, codecs = ...
@@ -6,7 +6,10 @@ local byte, char, format, sub = string.byte, string.char, string.format, string.
 local concat, floor, next, rawget, select, tonumber, tostring, type, unpack =
     table.concat, math.floor, next, rawget, select, tonumber, tostring, type, unpack
 
-local NESTING_MAX = 16 -- deeper tables are packed as nil
+local NESTING_MAX = 1000 -- as in cjson
+local CYCLE_DEPTH = 16 -- as in Redis, a table that contains itself is unrolled to this depth, and is nil from there
+local CYCLE_PARTS = 2 ^ 18 -- a cycle with many branches is cut earlier
+local COPIED_PARTS_MIN = 64
 local INT64_LIMIT = 2 ^ 63
 
 -- Encode the low `size` bytes of an integer.
@@ -53,25 +56,50 @@ local function array_length(table)
     return last == count and count or nil
 end
 
-local function pack_value(parts, size, value, depth)
-    local kind = type(value)
-    size = size + 1
-    if kind == "table" and depth < NESTING_MAX then
-        local length = array_length(value)
-        if length then
-            parts[size] = pack_head(length, 0x90, 15, nil, 0xDC, 0xDD)
-            for at = 1, length do size = pack_value(parts, size, rawget(value, at), depth + 1) end
-            return size
-        end
-        local head, count = size, 0
-        for key, member in next, value do
-            size = pack_value(parts, size, key, depth + 1)
-            size = pack_value(parts, size, member, depth + 1)
-            count = count + 1
-        end
-        parts[head] = pack_head(count, 0x80, 15, nil, 0xDE, 0xDF)
+local pack_value
+
+local function pack_members(parts, size, value, depth, state)
+    local length = array_length(value)
+    if length then
+        parts[size] = pack_head(length, 0x90, 15, nil, 0xDC, 0xDD)
+        for at = 1, length do size = pack_value(parts, size, rawget(value, at), depth, state) end
         return size
     end
+    local head, count = size, 0
+    for key, member in next, value do
+        size = pack_value(parts, size, key, depth, state)
+        size = pack_value(parts, size, member, depth, state)
+        count = count + 1
+    end
+    parts[head] = pack_head(count, 0x80, 15, nil, 0xDE, 0xDF)
+    return size
+end
+
+-- A large table that occurs again is copied. Tables that share their members then reach the memory limit at once.
+local function pack_table(parts, size, value, depth, state)
+    local is_enclosing, span, cuts = state.enclosing[value], state.spans[value], state.cuts
+    if is_enclosing and (depth >= CYCLE_DEPTH or size > CYCLE_PARTS) then
+        parts[size], state.cuts = "\192", cuts + 1
+        return size
+    elseif span and depth <= span.depth then
+        parts[size] = concat(parts, "", span.first, span.last)
+        return size
+    elseif depth == NESTING_MAX then
+        raise(format("Cannot pack tables that are nested more than %d deep.", depth))
+    end
+    state.enclosing[value] = true
+    local last = pack_members(parts, size, value, depth + 1, state)
+    state.enclosing[value] = is_enclosing
+    if last - size >= COPIED_PARTS_MIN and state.cuts == cuts then
+        state.spans[value] = {first = size, last = last, depth = depth}
+    end
+    return last
+end
+
+function pack_value(parts, size, value, depth, state)
+    local kind = type(value)
+    size = size + 1
+    if kind == "table" then return pack_table(parts, size, value, depth, state) end
     if kind == "string" then
         parts[size] = pack_head(#value, 0xA0, 31, 0xD9, 0xDA, 0xDB) .. value
     elseif kind == "number" then
@@ -202,8 +230,8 @@ return {
         if count == 0 then raise("bad argument #0 to 'pack' (MessagePack pack needs input.)") end
         local text = count == 1 and codecs.pack((...))
         if text then return text end
-        local parts, size = {}, 0
-        for at = 1, count do size = pack_value(parts, size, (select(at, ...)), 0) end
+        local parts, size, state = {}, 0, {enclosing = {}, spans = {}, cuts = 0}
+        for at = 1, count do size = pack_value(parts, size, (select(at, ...)), 0, state) end
         return concat(parts)
     end,
     unpack = function(text)

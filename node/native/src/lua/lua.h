@@ -83,7 +83,7 @@ void native_lua_override_bit(lua_State *L, int library);
 /* -- The fast paths of replies, cjson and cmsgpack. Hooks do not run inside them, so their input is bounded. */
 
 #define DOCUMENT_MAX_BYTES (512 * 1024) /* what this decodes to fits into RESERVE_BYTES */
-#define DOCUMENT_DEPTH_MAX 16 /* NESTING_MAX in msgpack.lua */
+#define DOCUMENT_DEPTH_MAX 16 /* at most CYCLE_DEPTH in msgpack.lua, because C detects no cycles */
 
 typedef struct {
     size_t size, capacity;
