@@ -287,7 +287,7 @@ class AsyncPubSub(SubscriberCore):
     get_sharded_message = get_message
 
     async def listen(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield messages until the subscriber is closed or has no subscriptions."""
+        """Yield messages until the subscriber is closed, or has neither subscriptions nor unread messages."""
         while self.subscribed:
             message = await self.get_message(timeout=None)
             if message is not None:

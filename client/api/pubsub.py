@@ -62,8 +62,9 @@ class SubscriberCore:
 
     @property
     def subscribed(self) -> bool:
-        """Whether the subscriber is open and has at least one subscription."""
-        return bool(self._listener.state.groups) and not self._listener.closed
+        """Whether the subscriber is open and has a subscription or unread messages."""
+        state = self._listener.state
+        return (state.expects_messages or state.unread_count > 0) and not self._listener.closed
 
     def _run(self, operation: Operation[Any]) -> Any:
         """Run an operation of the listener, and return its result or an awaitable of it."""
@@ -102,20 +103,24 @@ class SubscriberCore:
         with self._open_wakeup() as wakeup:
             yield from self._listener.subscribe(topics, wakeup)
 
+    def _drop_topics(self, prefix: bytes, names: Iterable[Argument]) -> Operation[None]:
+        with self._open_wakeup() as wakeup:
+            yield from self._listener.unsubscribe(self._topics(prefix, names), wakeup, prefix)
+
     def _topics(self, prefix: bytes, names: Iterable[Argument]) -> list[Topic]:
         return to_topics(prefix, self._client.codec.encode_all(names))
 
     def unsubscribe(self, *channels: Argument) -> Any:
-        """Unsubscribe from the given channels, or from all channels if none is given."""
-        return self._run(self._listener.unsubscribe(self._topics(CHANNEL, channels), CHANNEL))
+        """Unsubscribe from the given channels, or from all channels if none is given. Unread messages are kept."""
+        return self._run(self._drop_topics(CHANNEL, channels))
 
     def punsubscribe(self, *patterns: Argument) -> Any:
         """Unsubscribe from the given patterns, or from all patterns if none is given."""
-        return self._run(self._listener.unsubscribe(self._topics(PATTERN, patterns), PATTERN))
+        return self._run(self._drop_topics(PATTERN, patterns))
 
     def sunsubscribe(self, *channels: Argument) -> Any:
         """Unsubscribe from the given shard channels, or from all shard channels if none is given."""
-        return self._run(self._listener.unsubscribe(self._topics(SHARD_CHANNEL, channels), SHARD_CHANNEL))
+        return self._run(self._drop_topics(SHARD_CHANNEL, channels))
 
     def _read(self, timeout_s: float | None, wakeup: Wakeup, *, skip_confirmations: bool) -> Operation[Message | None]:
         """Return the next message, or None on timeout."""

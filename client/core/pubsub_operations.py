@@ -24,7 +24,7 @@ from .ring import CHANNELS_KEY
 from .routing import ERROR_RULES, Next, Request
 
 MESSAGES_WAITING_MAX: Final = 10_000
-"""`subscribe` stops reading while this many messages are unread."""
+"""`subscribe` and `unsubscribe` stop reading while this many messages are unread."""
 
 SLOTS_AGE_MAX_MS: Final = 30_000.0
 """An idle subscriber checks this often that its node is still part of the cluster."""
@@ -89,11 +89,14 @@ class Listener:
         caller = _Caller(wakeup, frozenset(topics), frozenset(map(slot_of, topics)))
         return self._run_as(caller, self._subscribe(caller, topics))
 
-    def unsubscribe(self, topics: Sequence[Topic], *prefixes: bytes) -> Operation[None]:
-        """Unsubscribe from `topics`, or if that is empty, from all topics with one of `prefixes`."""
-        self.state.drop(topics or [topic for prefix in prefixes for topic in self.state.topics(prefix)])
-        caller = _Caller(Wakeup())
-        yield from self._run_as(caller, self._flush())
+    def unsubscribe(self, topics: Sequence[Topic], wakeup: Wakeup, *prefixes: bytes) -> Operation[None]:
+        """Unsubscribe from `topics`, or if that is empty, from all topics with one of `prefixes`.
+
+        It waits for the confirmations as `subscribe` does. The messages that precede them can still be read.
+        """
+        caller = _Caller(wakeup)
+        topics = topics or [topic for prefix in prefixes for topic in self.state.topics(prefix)]
+        yield from self._run_as(caller, self._unsubscribe(caller, topics))
 
     def next_message(self, timeout_ms: float, wakeup: Wakeup) -> Operation[Message | None]:
         """Return the next message, or None on timeout or without subscriptions.
@@ -154,6 +157,14 @@ class Listener:
             state.drop(topic for topic in topics if topic in unwanted)
             raise
 
+    def _unsubscribe(self, caller: _Caller, topics: Sequence[Topic]) -> Operation[None]:
+        state = self.state
+        state.drop(topics)
+        self._wake(but=caller)
+        yield from self._flush()
+        while self._can_wait(caller) and state.is_unsubscribing and state.unread_count < MESSAGES_WAITING_MAX:
+            yield from self._step(caller, inf)
+
     def _read(self, caller: _Caller, until_ms: float) -> Operation[Message | None]:
         is_late = False
         while not self.closed:
@@ -161,7 +172,7 @@ class Listener:
                 self._reader_error = None
                 raise error
             message = self.state.next_message()
-            if message is not None or is_late or not self.state.groups:
+            if message is not None or is_late or not self.state.expects_messages:
                 return message
             yield from self._step(caller, until_ms)
             is_late = self._operations.clock_ms() >= until_ms
@@ -170,7 +181,7 @@ class Listener:
     def _can_wait(self, caller: _Caller) -> bool:
         """Return False if a caller has a result or an error to return."""
         if caller.is_reader:
-            return not (self.closed or self._reader_error or self.state.unread_count) and bool(self.state.groups)
+            return not (self.closed or self._reader_error or self.state.unread_count) and self.state.expects_messages
         return not (self.closed or caller.error)
 
     def _step(self, caller: _Caller, until_ms: float) -> Operation[None]:

@@ -137,7 +137,7 @@ class SubscriptionState:
         """The groups without a connection."""
         self.connections: dict[tuple[str, int], NodeConnection] = {}
         self._report_confirmations = report_confirmations
-        self._messages: deque[tuple[Topic, Message]] = deque()
+        self._messages: deque[Message] = deque()
 
     # Topics
 
@@ -170,7 +170,7 @@ class SubscriptionState:
         return new
 
     def drop(self, topics: Iterable[Topic]) -> None:
-        """Remove topics. Their unread messages are discarded."""
+        """Remove topics. Their messages keep arriving until the node has confirmed that."""
         by_connection: dict[NodeConnection, list[Topic]] = {}
         for topic in topics:
             group = self.group_of(topic)
@@ -193,6 +193,17 @@ class SubscriptionState:
     def is_unconfirmed(self, topic: Topic) -> bool:
         """Return whether a topic is subscribed but not confirmed."""
         return self._status_of(topic) not in (Status.CONFIRMED, None)
+
+    @property
+    def is_unsubscribing(self) -> bool:
+        """Whether a node may still send messages of dropped topics."""
+        pending = [[*connection.pending] for connection in [*self.connections.values()]]  # Any thread may ask.
+        return any(command.endswith(b"UNSUBSCRIBE") for commands in pending for command, _ in commands)
+
+    @property
+    def expects_messages(self) -> bool:
+        """Whether more messages can arrive."""
+        return bool(self.groups) or self.is_unsubscribing
 
     def group_of(self, topic: Topic) -> Group | None:
         """Return the group that a topic belongs in, if it exists."""
@@ -264,8 +275,7 @@ class SubscriptionState:
         if message is not None:
             kind, prefix = message
             pattern = reply[1] if prefix == PATTERN else None
-            topic = prefix, to_bytes(reply[1])
-            self._messages.append((topic, Message(kind, reply[-2], reply[-1], pattern)))
+            self._messages.append(Message(kind, reply[-2], reply[-1], pattern))
             return None
         word = to_bytes(reply[0]).upper()
         if word == b"PONG":
@@ -290,7 +300,7 @@ class SubscriptionState:
         if group.topics[topic] is Status.LOST:
             self.gaps += 1
         if self._report_confirmations:
-            self._messages.append((topic, Message(as_text(reply[0]), reply[1], reply[2])))
+            self._messages.append(Message(as_text(reply[0]), reply[1], reply[2]))
         group.topics[topic] = Status.CONFIRMED
         group.request = None
 
@@ -301,12 +311,8 @@ class SubscriptionState:
             self.detach(group)
 
     def next_message(self) -> Message | None:
-        """Return the oldest message whose topic is still subscribed, or None."""
-        while self._messages:
-            topic, message = self._messages.popleft()
-            if self._status_of(topic) is not None:
-                return message
-        return None
+        """Return the oldest message, or None."""
+        return self._messages.popleft() if self._messages else None
 
     @property
     def unread_count(self) -> int:

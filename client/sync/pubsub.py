@@ -90,7 +90,7 @@ class PubSub(SubscriberCore):
 
         Returns:
             A dict with the keys "type", "pattern", "channel" and "data". None on timeout, if the message went to a
-                handler, or if the subscriber is closed or has no subscriptions.
+                handler, or if the subscriber is closed or no more messages can arrive.
         """
         wakeup = self._threads.get().reader_wakeup
         message = self._run(self._read(timeout, wakeup, skip_confirmations=ignore_subscribe_messages))
@@ -104,7 +104,7 @@ class PubSub(SubscriberCore):
     get_sharded_message = get_message
 
     def listen(self) -> Iterator[dict[str, Any]]:
-        """Yield messages until the subscriber is closed or has no subscriptions."""
+        """Yield messages until the subscriber is closed, or has neither subscriptions nor unread messages."""
         while self.subscribed:
             message = self.get_message(timeout=None)
             if message is not None:

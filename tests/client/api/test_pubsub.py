@@ -293,3 +293,23 @@ def test_call_from_a_signal_handler_fails_instead_of_waiting_for_its_own_thread(
     with ClusterClient().pubsub() as messages, pytest.raises(RedisError, match="signal handler"):
         vars(messages._listener.state)["next_message"] = messages.unsubscribe
         messages.get_message()
+
+
+@pytest.mark.parametrize(("prefix", "count"), [("", 100), ("p", 100), ("s", 100), ("s", 12_000)])
+async def test_unread_messages_arrive_after_unsubscribing(
+    subscribe: Subscribe, our_nodes: TestCluster, prefix: str, count: int
+) -> None:
+    messages = await subscribe(our_nodes, socket_timeout=TIMEOUT_S)
+    await getattr(messages, f"{prefix}subscribe")("backlog")
+    with our_nodes.node(*links(messages)) as node:
+        publish = "SPUBLISH" if prefix == "s" else "PUBLISH"
+        node.pipeline([(publish, "backlog", number) for number in range(count)], TIMEOUT_S * 1000)
+    await getattr(messages, f"{prefix}unsubscribe")()
+
+    async def listen_async() -> list[Any]:
+        return [message async for message in messages.wrapped.listen()]
+
+    is_blocking = isinstance(messages.wrapped, PubSub)
+    received = await messages.call((lambda: [*messages.wrapped.listen()]) if is_blocking else listen_async)
+    assert [int(message["data"]) for message in received] == [*range(count)]
+    assert not messages.wrapped.subscribed

@@ -94,7 +94,7 @@ class FakeNodes(FakeCluster):
         self.run(self.listener.subscribe(topics, Wakeup()))
 
     def unsubscribe(self, *channels: str) -> None:
-        self.run(self.listener.unsubscribe(to_topics(CHANNEL, channels), CHANNEL, PATTERN))
+        self.run(self.listener.unsubscribe(to_topics(CHANNEL, channels), Wakeup(), CHANNEL, PATTERN))
 
     def next(self, timeout_ms: float = 0) -> Message | None:
         message: Message | None = self.run(self.listener.next_message(timeout_ms, Wakeup()))
@@ -311,19 +311,23 @@ def test_rejected_channel_does_not_affect_the_others() -> None:
     assert nodes.listener.state.gaps == 0
 
 
-def test_unsubscribing_ends_the_messages_at_once() -> None:
+@pytest.mark.parametrize("count", [3, MESSAGES_WAITING_MAX + 1])
+def test_unsubscribing_keeps_the_unread_messages(count: int) -> None:
     nodes = FakeNodes()
-    nodes.subscribe("news", "sports")
-    (connection,) = nodes.connections
-    nodes.push(connection, [b"message", b"news", b"1"])
-    nodes.push(connection, [b"message", b"sports", b"2"])
-    nodes.unsubscribe("news")
-    assert nodes.next() == Message("message", b"sports", b"2")
-    nodes.unsubscribe()
-    assert nodes.next(float("inf")) is None, "nothing to wait for"
     nodes.subscribe("news")
-    nodes.push(connection, [b"message", b"news", b"3"])
-    assert nodes.next() == Message("message", b"news", b"3")
+    for number in range(count):
+        nodes.push(nodes.connections[0], [b"message", b"news", number])
+    nodes.unsubscribe()
+    assert [message.data for message in iter(lambda: nodes.next(float("inf")), None)] == [*range(count)]
+    assert nodes.connections == []
+
+
+def test_unsubscribing_from_a_frozen_node_ends() -> None:
+    nodes = FakeNodes()
+    nodes.subscribe("news")
+    nodes.frozen.add(nodes.connections[0].address)
+    nodes.unsubscribe()
+    assert (nodes.connections, nodes.next(float("inf"))) == ([], None)
 
 
 def test_messages_received_during_subscribe_are_kept() -> None:
