@@ -5,6 +5,9 @@ key, and a stream that tells the workers which keys to write.
 
 Invariant: each unwritten key either has exactly one message in the stream, or is in the set of failed keys. A key is
 therefore delivered to one worker at a time, and the stream is no longer than the backlog.
+
+A worker that stalls cannot be told from one that has crashed, so its key is delivered again. Invariant: a key's newest
+value stays on the server until all of its deliveries have ended, and is written again after any that ends late.
 """
 
 import json
@@ -12,6 +15,7 @@ import random
 import zlib
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -21,12 +25,17 @@ from .cache import Cache, Serializer
 from .effects import Call, Operation, Request
 from .errors import BacklogFullError, OverloadedError, UnavailableError
 
-_PARTITION_KEYS = (b"stream", b"values", b"versions", b"last-version", b"failed", b"recent")
+_PARTITION_KEYS = b"stream values versions last-version failed recent deliveries overwritten kept kept-values".split()
+_KEPT_KEYS_MAX = 1000
+_DELIVERIES_MAX = 100
+_UNSENT_OUTCOMES_MAX = 1000
 
 # All workers use one consumer name, so that those that exit leave nothing behind. A message's delivery count
-# identifies its current owner.
+# identifies its current owner. `deliveries` lists those of each key that have not ended. `kept` and `kept_values` have
+# the version and the value of such a key once it is written. A key is `overwritten` if its owner's write may be undone.
 _PRELUDE = """
-local stream, values, versions, last_version, failed, recent, entry_key = unpack(KEYS)
+local stream, values, versions, last_version, failed, recent, deliveries, overwritten, kept, kept_values, entry_key =
+    unpack(KEYS)
 local group, consumer = 'writers', 'worker'
 
 local function enqueue(key)
@@ -39,6 +48,17 @@ end
 local function forget(key)
     redis.call('HDEL', values, key)
     redis.call('HDEL', versions, key)
+    redis.call('SREM', overwritten, key)
+end
+
+local function list_deliveries(key)
+    return cjson.decode(redis.call('HGET', deliveries, key) or '[]')
+end
+
+local function stop_tracking(key)
+    redis.call('HDEL', deliveries, key)
+    redis.call('HDEL', kept_values, key)
+    redis.call('ZREM', kept, key)
 end
 """
 
@@ -98,24 +118,76 @@ else
     message, attempt = new[1][2][1], 1
 end
 local id, key, queued_version = message[1], message[2][2], message[2][4]
+local open = list_deliveries(key)
+table.insert(open, id .. '/' .. attempt)
+if #open > {_DELIVERIES_MAX} then
+    table.remove(open, 1)
+end
+redis.call('HSET', deliveries, key, cjson.encode(open))
+redis.call('SREM', overwritten, key)
 return {{id, attempt, key, queued_version, redis.call('HGET', versions, key), redis.call('HGET', values, key)}}
 """)
 
-# Records that a version was written or has failed, unless the message has been delivered again in the meantime.
+# Ends a delivery, whose outcome is 'written', 'raised' or, after the last attempt, 'failed'. It is safe to repeat.
 _ACKNOWLEDGE = Script(f"""{_PRELUDE}
-local id, attempt, key, version, outcome = unpack(ARGV)
+local key, id, attempt, version, outcome = unpack(ARGV)
+
+local function keep_written_value()
+    redis.call('ZADD', kept, version, key)
+    redis.call('HSET', kept_values, key, redis.call('HGET', values, key))
+    if redis.call('ZCARD', kept) > {_KEPT_KEYS_MAX} then
+        stop_tracking(redis.call('ZRANGE', kept, 0, 0)[1])
+    end
+end
+
+local function write_newest_again()
+    local unwritten = redis.call('HGET', versions, key)
+    local newest = tonumber(unwritten or redis.call('ZSCORE', kept, key) or 0)
+    if newest <= tonumber(version) then
+        return
+    end
+    redis.call('DEL', entry_key) -- It may have been loaded from the overwritten row.
+    if unwritten then
+        redis.call('SADD', overwritten, key)
+    else
+        redis.call('HSET', versions, key, string.format('%.0f', newest))
+        redis.call('HSET', values, key, redis.call('HGET', kept_values, key))
+        enqueue(key)
+    end
+end
+
+local open, others = list_deliveries(key), {{}}
+for _, delivery in ipairs(open) do
+    if delivery ~= id .. '/' .. attempt then
+        table.insert(others, delivery)
+    end
+end
+redis.call('HDEL', deliveries, key) -- A script that begins with a deletion also runs above maxmemory.
+if #others > 0 then
+    redis.call('HSET', deliveries, key, cjson.encode(others))
+end
+
 local pending = redis.call('XPENDING', stream, group, id, id, 1)[1]
 if not pending or pending[4] ~= tonumber(attempt) then
-    return
+    if #others < #open then
+        write_newest_again()
+    end
+elseif outcome ~= 'raised' then
+    redis.call('XACK', stream, group, id)
+    redis.call('XDEL', stream, id)
+    if redis.call('HGET', versions, key) ~= version or redis.call('SISMEMBER', overwritten, key) == 1 then
+        enqueue(key)
+    elseif outcome == 'failed' then
+        redis.call('SADD', failed, key)
+    else
+        if #others > 0 then
+            keep_written_value()
+        end
+        forget(key)
+    end
 end
-redis.call('XACK', stream, group, id)
-redis.call('XDEL', stream, id)
-if redis.call('HGET', versions, key) ~= version then
-    enqueue(key)
-elseif outcome == 'written' then
-    forget(key)
-else
-    redis.call('SADD', failed, key)
+if #others == 0 then
+    stop_tracking(key)
 end
 """)
 
@@ -128,6 +200,9 @@ elseif action == 'retry' then
 else
     forget(key)
     redis.call('DEL', entry_key)
+    if not redis.call('ZSCORE', kept, key) then
+        stop_tracking(key)
+    end
 end
 return 1
 """)
@@ -147,8 +222,8 @@ class WriteBehindCache[ClientT](Cache[ClientT]):
 
     Args:
         writer: `writer(key, value, version)` stores a value in the database, and must be safe to repeat. `version` is a
-            64-bit integer that rises with each `set`. A writer that can take longer than `redeliver_after` must not
-            overwrite a higher version.
+            64-bit integer that rises with each `set`. If a call outlasts `redeliver_after`, the key's newest value
+            is written again after it.
         partitions: The number of streams, each in one hash slot. With another number than this `name` was first used
             with, all methods raise ValueError. To change it, drain the backlog and use a new `name`.
         max_backlog: The most unwritten keys in each partition, including failed keys.
@@ -195,6 +270,7 @@ class WriteBehindCache[ClientT](Cache[ClientT]):
         self._max_backlog = check_count("max_backlog", max_backlog)
         self._redeliver_after_ms = to_ms("redeliver_after", redeliver_after)
         self._max_attempts = check_count("max_attempts", max_attempts)
+        self._unsent_outcomes: deque[tuple[Any, ...]] = deque(maxlen=_UNSENT_OUTCOMES_MAX)
 
     @driven
     def set(self, key: str, value: Any) -> Operation[bool]:
@@ -231,6 +307,7 @@ class WriteBehindCache[ClientT](Cache[ClientT]):
             The number of keys taken, whether or not they could be written. If it is 0, pause before the next call.
         """
         check_count("max_keys", max_keys)
+        yield from self._resend_outcomes()
         prefixes = deque(random.sample(self._prefixes, len(self._prefixes)))
         taken = 0
         while prefixes and taken < max_keys:
@@ -239,7 +316,7 @@ class WriteBehindCache[ClientT](Cache[ClientT]):
             try:
                 if delivery := (yield from self._eval(_CLAIM, keys, self._redeliver_after_ms)):
                     taken += 1
-                    yield from self._write(keys, delivery)
+                    yield from self._write(delivery)
                     prefixes.append(prefix)
             except UnavailableError as error:
                 self._warn(error)
@@ -320,21 +397,37 @@ class WriteBehindCache[ClientT](Cache[ClientT]):
         keys = [*_partition_keys(self._prefix_of(key)), self._entry_key(key)]
         return self._eval(script, keys, encode_key(key), *args)
 
-    def _write(self, keys: list[bytes], delivery: list[Any]) -> Operation[None]:
+    def _write(self, delivery: list[Any]) -> Operation[None]:
         message_id, attempt, raw_key, queued_version, version, entry = delivery
         key = raw_key.decode()
-        acknowledge = partial(self._eval, _ACKNOWLEDGE, keys, message_id, attempt, raw_key)
         if attempt > self._max_attempts:
             logger.error("Cache %s: %r was not written in %d attempts", self._name, key, self._max_attempts)
             # Only the version that was queued has had all its attempts. A later one is queued again.
-            yield from acknowledge(queued_version, "failed")
+            yield from self._acknowledge(key, message_id, attempt, queued_version, "failed")
             return
+        outcome = "written"
         try:
             yield Call(partial(self._versioned_writer, key, self._decode(entry), int(version)))
         except Exception:
             logger.exception("Cache %s: attempt %d to write %r failed", self._name, attempt, key)
-        else:
-            yield from acknowledge(version, "written")
+            outcome = "raised"
+        except BaseException:  # Cancelled, perhaps after it has written
+            self._unsent_outcomes.append((key, message_id, attempt, version, "raised"))
+            raise
+        yield from self._acknowledge(key, message_id, attempt, version, outcome)
+
+    def _acknowledge(self, key: str, *args: Any) -> Operation[None]:
+        """Report the end of a delivery. If that fails, the next `flush` tries again."""
+        try:
+            yield from self._eval_for_key(_ACKNOWLEDGE, key, *args)
+        except BaseException:
+            self._unsent_outcomes.append((key, *args))
+            raise
+
+    def _resend_outcomes(self) -> Operation[None]:
+        for _ in range(len(self._unsent_outcomes)):
+            with suppress(IndexError, UnavailableError):  # Another thread may have taken the last one.
+                yield from self._acknowledge(*self._unsent_outcomes.popleft())
 
 
 def _partition_keys(prefix: bytes) -> list[bytes]:

@@ -69,6 +69,13 @@ class Stepper:
         except StopIteration as stop:
             self.effect, self.result = None, stop.value
 
+    def fail(self, error: Exception) -> None:
+        """Raise an error in place of the next effect."""
+        try:
+            self.effect = self._operation.throw(error)
+        except StopIteration as stop:
+            self.effect, self.result = None, stop.value
+
     def _perform(self) -> Any:
         if isinstance(self.effect, Request):
             return self._client.execute_command(*self.effect.fallback or self.effect.command)

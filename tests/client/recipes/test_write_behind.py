@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 import redis
-from pyredis_cluster.recipes import BacklogFullError, OverloadedError, WriteBehindCache
+from pyredis_cluster.recipes import BacklogFullError, OverloadedError, UnavailableError, WriteBehindCache
 from pyredis_cluster.testing import LocalNode
 
 from .support import PATIENT_S, Stepper
@@ -96,6 +96,62 @@ def test_a_stalled_worker_cannot_release_a_key_that_another_is_writing(client: r
     successor = Stepper(client, cache.flush).run_until_call()
     cache.set("k", 2)
     assert (stalled.finish(), cache.flush(), successor.finish()) == (1, 0, 2)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_database_ends_with_the_newest_value_however_workers_stall(client: redis.Redis, seed: int) -> None:
+    rng, database, latest = random.Random(seed), dict[str, int](), dict[str, int]()
+
+    def write(key: str, value: int, version: int) -> None:
+        database[key] = value
+        if rng.random() < 0.1:
+            raise TimeoutError  # after the commit
+
+    cache = make_cache(client, writer=write, max_attempts=1000)
+    for episode in range(12):
+        workers: list[Stepper] = []
+        for value in range(episode * 100, episode * 100 + 40):
+            choice, key = rng.random(), rng.choice("ab")
+            if choice < 0.15:
+                cache.set(key, value)
+                latest[key] = value
+            elif choice < 0.35:
+                make_overdue(client)
+                workers.append(Stepper(client, cache.flush, 1))
+                workers[-1].step()
+            elif workers:
+                rng.choice(workers[-2:]).step()
+            workers = [worker for worker in workers if worker.effect is not None]
+        for worker in reversed(workers):
+            worker.finish()
+        while cache.backlog():
+            make_overdue(client)
+            cache.flush()
+        assert database == latest
+    assert not client.keys("*kept*") + client.keys("*deliveries") + client.keys("*overwritten")
+
+
+@pytest.mark.parametrize("is_report_lost", [False, True])
+def test_newest_value_is_written_again_after_a_stalled_worker(
+    client: redis.Redis, redis_node: LocalNode, is_report_lost: bool
+) -> None:
+    database: dict[str, str] = {}
+    cache = make_cache(client, loader=database.get, writer=lambda key, value, _: database.update({key: value}))
+    cache.set("k", "old")
+    stalled = Stepper(client, cache.flush, 1).run_until_call()
+    make_overdue(client)
+    for value in "newer", "newest":
+        cache.set("k", value)
+        cache.flush()
+    assert (database["k"], cache.backlog()) == ("newest", 0)
+    stalled.step()
+    redis_node.expire_now("write-behind:{test:0}:entry:k")
+    assert cache.get("k") == "old"
+    if is_report_lost:
+        stalled.fail(UnavailableError("down"))
+    stalled.finish()
+    cache.flush()
+    assert (database["k"], cache.get("k"), cache.backlog()) == ("newest", "newest", 0)
 
 
 def test_a_load_that_began_before_a_set_is_not_cached(client: redis.Redis) -> None:
