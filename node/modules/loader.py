@@ -132,6 +132,7 @@ class Modules:
         self._table.bind(self._services, module.name)
         for name in module._replay_only_names:
             self._table.rename(name, b"")
+            del self._table.original[name]
         for directive in module._directives:
             self._add_directive(directive, values.get(directive, directive._definition.default))
         self._loaded[module.name.lower()] = loaded = LoadedModule(module, source)
