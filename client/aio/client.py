@@ -61,7 +61,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
 
     async def connect(self) -> Self:
         """Fetch the slot map and return the client. See `ClusterClient.connect`."""
-        await self.run(self.operations.connect())
+        await self.run(self.operations.connect_unless_busy())
         return self
 
     async def execute_command(self, *args: Any, **options: Any) -> Any:

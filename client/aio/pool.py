@@ -20,16 +20,17 @@ class TaskPools(Pools[Semaphore]):
         super().__init__(options, backend.create_semaphore, clock_ms)
         self._backend = backend
 
-    async def acquire(self, address: Address) -> PooledConnection:
+    async def acquire(self, address: Address, *, is_urgent: bool = False) -> PooledConnection:
         """Return a connection for the caller's exclusive use. Raises the same errors as `BlockingPools.acquire`."""
-        pool = self._pool(address)
+        pool = self._create_single_use_pool() if is_urgent else self._pool(address)
         permit = await pool.permits.take(self._options.pool_wait_ms)
         if not permit:
             raise self._exhausted_error(address)
         try:
             connection = pool.take()
             if connection is None or (pool.is_check_due(connection) and not await self._check_health(connection)):
-                connection = PooledConnection(await open_wire(address, self._options, self._backend), pool)
+                wire = await open_wire(address, self._options, self._backend, is_urgent=is_urgent)
+                connection = PooledConnection(wire, pool)
         except BaseException:
             pool.permits.put(permit)
             raise
@@ -46,7 +47,7 @@ class TaskPools(Pools[Semaphore]):
     async def exchange(self, batch: Batch) -> None:
         """Send a batch on its lease or on a connection of its own, and store its replies or its error in it."""
         try:
-            connection = batch.lease or await self.acquire(batch.address)
+            connection = batch.lease or await self.acquire(batch.address, is_urgent=batch.is_urgent)
         except ClientError as error:
             batch.error = error
             return
@@ -64,9 +65,11 @@ class TaskPools(Pools[Semaphore]):
         return PushConnection(address, wire)
 
 
-async def open_wire(address: Address, options: ClientOptions, backend: Backend) -> AsyncWire:
+async def open_wire(
+    address: Address, options: ClientOptions, backend: Backend, *, is_urgent: bool = False
+) -> AsyncWire:
     """Connect to a node and log in, or raise TransportError or ResponseError."""
-    handshake = options.handshake(address, await _fetch_credentials(options))
+    handshake = options.handshake(address, await _fetch_credentials(options))._replace(is_urgent=is_urgent)
     with convert_connect_errors(*address, options.connect_timeout_ms):
         wire = AsyncWire(await backend.connect(*address, options), address, options)
     batch = Batch(address, handshake.payload, handshake.replies, options.connect_timeout_ms)

@@ -25,13 +25,15 @@ class Batch:
         timeout_ms: How long the exchange may go without sending or receiving a byte.
         lease: A connection from `Lease` to use instead of a pooled one.
         is_shareable: Whether the batches of other callers may queue behind it on its connection.
+        is_urgent: Whether it is for a node that may be busy with a script. It then gets a new connection, because
+            the script's callers may occupy all others, and the node may reject a part of the handshake.
         queued_ms: When a `Multiplexer` got it.
         replies: The replies that arrived.
         error: Why fewer than `count` replies arrived.
     """
 
     __slots__ = (
-        *("address", "count", "is_shareable", "lease", "payload", "timeout_ms"),
+        *("address", "count", "is_shareable", "is_urgent", "lease", "payload", "timeout_ms"),
         *("error", "queued_ms", "replies", "wire"),
     )
 
@@ -42,6 +44,7 @@ class Batch:
         self.timeout_ms = timeout_ms
         self.lease = lease
         self.is_shareable = lease is None and len(payload) <= SHARED_BYTES_MAX
+        self.is_urgent = False
         self.queued_ms = 0.0
         self.wire: Wire | None = None
         """The connection that was used, if the exchange had only this batch."""

@@ -44,7 +44,7 @@ from .multi import ScriptRequest
 from .ordering import select_ready, select_retries
 from .plans import Command, Converter, Plan, is_wait, pin_dependent_reads
 from .ring import CHANNELS_KEY, RING_COMMAND_TABLE, find_sort_patterns, is_ambiguous
-from .routing import ASKING, ERROR_RULES, Deployment, Next, Nodes, Request, Router
+from .routing import ASKING, ERROR_RULES, REPLICAS, Deployment, Next, Nodes, Request, Router
 from .sentinel import SentinelRouter
 from .slot_map import Shard, as_text, parse_fields, parse_slots
 from .streams import TailReadRequest, is_tail_read
@@ -76,6 +76,8 @@ class Operations:
         """In a forked child, the primaries that the recipes have yet to probe. The parent's slot map may be old."""
         self._learned: dict[bytes, CommandSpec] = {}
         self._can_use_multi = False
+        self._busy_nodes: list[Address] = []
+        """The nodes that were busy with a script when no node supplied the slot map."""
 
     def invalidate(self, commands: Iterable[Command]) -> None:
         """Drop cached replies for the keys of commands that have run. Does nothing without a cache."""
@@ -113,6 +115,14 @@ class Operations:
             yield Sleep(pause_ms)
         raise ClusterUnreachableError(f"could not fetch the slot map from any node. Last error: {error}") from error
 
+    def connect_unless_busy(self) -> Operation[None]:
+        """Like `connect`, but leave the slot map for later if the nodes are busy, so that the caller can end that."""
+        try:
+            yield from self.connect()
+        except ResponseError as error:
+            if not error.is_busy:
+                raise
+
     def refresh_if_due(self, before: Request | None = None) -> Operation[None]:
         """Fetch the slot map if it is stale. `before` is a request that is waiting to be routed."""
         now_ms = self.clock_ms()
@@ -121,24 +131,27 @@ class Operations:
         if self.router.refresh_due(now_ms):
             yield from self._refresh()
 
-    def refresh_nodes(self) -> Operation[None]:
+    def refresh_nodes(self, *, is_urgent: bool = False) -> Operation[None]:
         """Fetch the slot map before a command for many nodes. No redirect would reveal that one is missing from it."""
         if not self.router.has_slot_map:
             yield from self.connect()
         elif self.router.deployment is not Deployment.STANDALONE:
-            yield from self._refresh()
+            yield from self._refresh(is_urgent=is_urgent)
 
-    def _refresh(self) -> Operation[ClientError | None]:
-        """Try nodes in turn until one returns a slot map. Return the last error if none does."""
+    def _refresh(self, *, is_urgent: bool = False) -> Operation[ClientError | None]:
+        """Try nodes in turn until one returns a slot map. If none does, return a BUSY error or else the last error."""
         router = self.router
         if isinstance(router, SentinelRouter):
             return (yield from router.refresh(self._query))
         failure: ClientError | None = None
+        busy: dict[Address, ClientError] = {}
         started_ms = self.clock_ms()
         for address in router.refresh_candidates(started_ms):
             if self.clock_ms() - started_ms > REFRESH_TOTAL_MS:
                 break
-            reply = yield from self._query(address, CLUSTER_SLOTS)
+            reply = yield from self._query(address, CLUSTER_SLOTS, is_urgent=is_urgent)
+            if isinstance(reply, ResponseError) and reply.is_busy:
+                busy[address] = reply
             if isinstance(reply, ResponseError) and (yield from self._is_standalone(address, reply)):
                 router.adopt([(0, SLOT_COUNT - 1, Shard(address))], self.clock_ms(), Deployment.STANDALONE)
                 yield Retain([address])
@@ -161,11 +174,14 @@ class Operations:
                 router.adopt(ranges, self.clock_ms())
                 yield Retain(router.slots.nodes())
                 return None
-        return failure
+        self._busy_nodes = [*busy]
+        return next(iter(busy.values()), failure)
 
-    def _query(self, address: Address, payload: bytes) -> Operation[Any]:
+    def _query(self, address: Address, payload: bytes, *, is_urgent: bool = False) -> Operation[Any]:
         """Send a command to one node, and return its reply or ClientError."""
         batch = Batch(address, payload, 1, min(REFRESH_TIMEOUT_MS, self.router.options.request_timeout_ms))
+        if is_urgent:
+            batch.is_urgent, batch.is_shareable = True, False
         yield Exchange([batch])
         return batch.replies[0] if batch.error is None else batch.error
 
@@ -197,6 +213,8 @@ class Operations:
             raise NotRoutableError(
                 f"{name} cannot run on a pooled connection: see pubsub() and pipeline(transaction=True)"
             )
+        if spec.is_urgent and (plan := (yield from self._plan_urgent(command, spec))):
+            return plan
         if isinstance(nodes, str) or (nodes is None and spec.target in (Target.PRIMARIES, Target.NODES)):
             yield from self.refresh_nodes()
         elif not self.router.has_slot_map:
@@ -223,6 +241,25 @@ class Operations:
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
         return self._broadcast(command, spec)
+
+    def _plan_urgent(self, command: Command, spec: CommandSpec) -> Operation[Plan | None]:
+        """Plan a command that must reach busy nodes, which supply no slot map. Return None for the usual plan."""
+        router, args, nodes = self.router, command.args, command.nodes
+        is_kill = spec.combine is Combine.ANY
+        if not router.has_slot_map:
+            yield from self.connect_unless_busy()
+        elif is_kill:
+            yield from self.refresh_nodes(is_urgent=True)
+        if not router.has_slot_map and (nodes is None or isinstance(nodes, str)):
+            nodes = self._busy_nodes if is_kill or nodes else self._busy_nodes[:1]
+        if not is_kill:
+            return None if router.has_slot_map or not nodes else self._plan_on_nodes(command, spec, nodes)
+        slots = router.slots.one_slot_of_each_shard() if nodes is None else []
+        if nodes is None:  # Read-only scripts run where reads do.
+            nodes = REPLICAS if router.uses_replicas else []
+        requests = [self._request(args, spec, slot=slot) for slot in slots]
+        requests += [self._request(args, spec, fixed=address) for address in router.addresses(nodes)]
+        return Plan(command, requests, is_barrier=True, needs_one_success=True) if requests else None
 
     def _check_ring_command(self, spec: CommandSpec, args: Sequence[bytes]) -> None:
         if is_ambiguous(spec, args) and len(self.router.seeds) > 1:
@@ -265,6 +302,7 @@ class Operations:
             repeatable=spec.repeatable,
             extra_ms=block_ms(spec, args) if spec.block or spec.keys is Keys.STREAMS else 0.0,
             is_exclusive=spec.is_exclusive,
+            is_urgent=spec.is_urgent,
             args=args,
         )
 
@@ -446,11 +484,12 @@ class Operations:
 
     def run(self, *stages: list[Request]) -> Operation[None]:
         """Set each request's `reply`, possibly to a ClientError. A stage starts when the previous one has finished."""
-        if not self.router.has_slot_map:
-            yield from self.connect()
-        else:
+        first = next((stage[0] for stage in stages if stage), None)
+        if self.router.has_slot_map:
             # An earlier operation may have found the slot map stale and ended without refreshing it.
-            yield from self.refresh_if_due(next((stage[0] for stage in stages if stage), None))
+            yield from self.refresh_if_due(first)
+        elif first is None or not first.is_urgent:
+            yield from self.connect()
         previous: list[Request] = []
         for stage in stages:
             for start in range(0, len(stage), ROUND_REQUESTS_MAX):
@@ -549,6 +588,7 @@ class Operations:
             batch = Batch(target, payload, count, limit_ms + extra_ms)
             if extra_ms or any(request.is_exclusive for request in group):
                 batch.is_shareable = False
+                batch.is_urgent = all(request.is_urgent for request in group)
             batches.append(batch)
         return batches, list(by_node.values())
 

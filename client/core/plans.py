@@ -47,16 +47,20 @@ class Plan:
     """The requests that one command turns into, and how their replies become one result.
 
     A barrier (FLUSHALL, KEYS) may touch any key, so a pipeline runs it after all earlier commands have finished.
+    With `needs_one_success`, one request that succeeds hides the rejections of the others.
     """
 
     command: Command
     requests: list[Request]
     combine: Callable[[list[Any]], Any] | None = None
     is_barrier: bool = False
+    needs_one_success: bool = False
 
     def outcome(self) -> Any:
         """Return the command's result or its ClientError."""
-        if self.combine is None:
+        if self.needs_one_success:
+            reply = min(self.requests, key=_rank_outcome).reply
+        elif self.combine is None:
             reply = self.requests[0].reply
         else:
             replies = [request.reply for request in self.requests]
@@ -84,6 +88,13 @@ class Plan:
         if is_partial and not first.is_lost_write and not isinstance(error, ResponseError):
             return ConnectionLostError(f"the command ran on only some nodes: {error}", maybe_applied=True)
         return error
+
+
+def _rank_outcome(request: Request) -> tuple[bool, ...]:
+    """Put an unknown outcome first, then a success, and last the NOTBUSY of the nodes that have nothing to kill."""
+    reply = request.reply
+    is_idle = isinstance(reply, ResponseError) and reply.code == "NOTBUSY"
+    return not request.is_lost_write, isinstance(reply, ClientError), is_idle
 
 
 def is_wait(command: Command) -> bool:

@@ -84,6 +84,7 @@ class Request:
         fixed: The only node to send it to, without redirects or retries.
         extra_ms: How long a blocking command may wait on the node.
         is_exclusive: Whether it needs a connection of its own, even without `extra_ms`.
+        is_urgent: Whether a node that is busy with a script accepts it.
         count: The number of replies to `payload`. `last_reply` picks the one that matters.
         args: The command, for ordering it within a pipeline.
         executed: Whether `reply` is the command's result, rather than a routing or transport error.
@@ -103,6 +104,7 @@ class Request:
         "failures",
         "fixed",
         "is_exclusive",
+        "is_urgent",
         "losses",
         "payload",
         "policy_failures",
@@ -126,6 +128,7 @@ class Request:
         repeatable: bool = False,
         extra_ms: float = 0.0,
         is_exclusive: bool = False,
+        is_urgent: bool = False,
         count: int = 1,
         args: Sequence[bytes] = (),
     ) -> None:
@@ -137,6 +140,7 @@ class Request:
         self.repeatable = repeatable
         self.extra_ms = extra_ms
         self.is_exclusive = is_exclusive
+        self.is_urgent = is_urgent
         self.count = count
         self.target: Address | None = None
         self.asking = False

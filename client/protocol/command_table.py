@@ -46,6 +46,7 @@ class Combine(Enum):
     CHAIN = auto()  # concatenate arrays
     ORDER = auto()  # merge arrays in the order of the command's keys
     PICK = auto()  # any non-null reply
+    ANY = auto()  # one_succeeded: return one of the replies, unless all are errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +63,7 @@ class CommandSpec:
             None if only the node can tell.
         is_exclusive: Whether it needs a connection of its own, although it has no `block`. An administrative command
             can take long, and some, such as CLIENT UNPAUSE, must not queue behind the commands that they release.
+        is_urgent: Whether a node that is busy with a script accepts it. See `Batch.is_urgent`.
     """
 
     keys: Keys = Keys.NONE
@@ -75,6 +77,7 @@ class CommandSpec:
     runs_script: bool = False
     last: int | None = 0
     is_exclusive: bool = False
+    is_urgent: bool = False
 
 
 READ = CommandSpec(Keys.AT, 1, replica=True, repeatable=True)
@@ -149,9 +152,9 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     (_all(Target.PRIMARIES, Combine.PICK, replica=True), "RANDOMKEY"),
     (
         _all(Target.PRIMARIES, Combine.FIRST, repeatable=False),
-        "FLUSHALL FLUSHDB FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE "
-        "FUNCTION|KILL MEMORY|PURGE SCRIPT|KILL",
+        "FLUSHALL FLUSHDB FUNCTION|DELETE FUNCTION|FLUSH FUNCTION|LOAD FUNCTION|RESTORE MEMORY|PURGE",
     ),
+    (replace(_all(Target.PRIMARIES, Combine.ANY, repeatable=False), is_urgent=True), "FUNCTION|KILL SCRIPT|KILL"),
     (_all(Target.PRIMARIES, Combine.AND), "SCRIPT|EXISTS"),
     # On a new connection, WAIT would confirm writes that it knows nothing about.
     (replace(_all(Target.PRIMARIES, Combine.MIN, repeatable=False), block=(2, _MILLISECONDS)), "WAIT"),
@@ -170,7 +173,8 @@ _ROWS: tuple[tuple[CommandSpec, str], ...] = (
     (WRITE, "ARDEL ARDELRANGE ARINSERT ARMSET ARRING ARSEEK ARSET"),
     (CommandSpec(Keys.CHANNEL), "PUBLISH"),
     (CommandSpec(), "CLIENT|NO-EVICT CLIENT|NO-TOUCH CLIENT|SETINFO CLIENT|SETNAME"),
-    (replace(SERVER_READ, is_exclusive=True), "FUNCTION|STATS"),
+    (replace(SERVER_READ, is_exclusive=True, is_urgent=True), "FUNCTION|STATS"),
+    (replace(SERVER, is_urgent=True), "SHUTDOWN"),
     (SERVER_READ, "PING ECHO TIME INFO ROLE LASTSAVE COMMAND LOLWUT PUBSUB"),
     (
         SERVER_READ,

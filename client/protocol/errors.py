@@ -22,6 +22,11 @@ class ResponseError(ClientError):
         return self.message.partition(" ")[0]
 
     @property
+    def is_busy(self) -> bool:
+        """Whether the node is running a script that has exceeded `busy-reply-threshold`."""
+        return self.code == "BUSY"
+
+    @property
     def is_cluster_disabled(self) -> bool:
         """Whether this is how a standalone server or a gateway rejects a cluster command."""
         return CLUSTER_DISABLED in self.message

@@ -61,18 +61,18 @@ class ClusterClient(ClientCore, RedisClusterCommands):
     def _router(self) -> Router:
         """Return the router, connecting first if it has no slot map."""
         if not self.operations.router.has_slot_map:
-            self.connect()
+            self.run(self.operations.connect())
         return self.operations.router
 
     def connect(self) -> Self:
-        """Fetch the slot map and return the client.
+        """Fetch the slot map and return the client. If the nodes are busy with a script, a later call fetches it.
 
         Raises:
             UnansweredConnectionError: If no node can be reached.
             redis.ResponseError: If the nodes reject the login or CLUSTER SLOTS.
             redis.exceptions.RedisClusterException: If `db` is not 0 and the node belongs to a cluster.
         """
-        self.run(self.operations.connect())
+        self.run(self.operations.connect_unless_busy())
         return self
 
     def execute_command(self, *args: Any, **options: Any) -> Any:
@@ -292,7 +292,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
         connection = batch.lease
         if connection is None:
             try:
-                connection = self._pools.acquire(batch.address)
+                connection = self._pools.acquire(batch.address, is_urgent=batch.is_urgent)
             except ClientError as error:
                 batch.error = error
                 return
@@ -315,7 +315,7 @@ class ClusterClient(ClientCore, RedisClusterCommands):
             # Acquire in address order, or two threads could deadlock on exhausted pools.
             for batch in sorted(batches, key=lambda batch: batch.address):
                 try:
-                    connections.append((self._pools.acquire(batch.address), batch))
+                    connections.append((self._pools.acquire(batch.address, is_urgent=batch.is_urgent), batch))
                 except ClientError as error:
                     batch.error = error
             exchange_together([(connection.wire, batch) for connection, batch in connections])

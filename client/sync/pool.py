@@ -47,15 +47,15 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
     def __init__(self, options: ClientOptions, clock_ms: Callable[[], float]) -> None:
         super().__init__(options, _create_permits, clock_ms)
 
-    def acquire(self, address: Address) -> PooledConnection:
-        """Return a connection for the caller's exclusive use.
+    def acquire(self, address: Address, *, is_urgent: bool = False) -> PooledConnection:
+        """Return a connection for the caller's exclusive use. See `Batch.is_urgent`.
 
         Raises:
             PoolExhaustedError: If none becomes free within `pool_wait_ms`.
             TransportError: If connecting fails.
             ResponseError: If the node rejects the handshake.
         """
-        pool = self._pool(address)
+        pool = self._create_single_use_pool() if is_urgent else self._pool(address)
         try:
             permit = pool.permits.get(timeout=self._options.pool_wait_ms / 1000)
         except Empty:
@@ -63,7 +63,7 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
         try:
             connection = pool.take()
             if connection is None or (pool.is_check_due(connection) and not self._check_health(connection)):
-                connection = PooledConnection(self._open(address), pool)
+                connection = PooledConnection(self._open(address, is_urgent=is_urgent), pool)
         except BaseException:
             pool.permits.put(permit)
             raise
@@ -87,7 +87,7 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
         """Open a push connection outside the pools."""
         return PushConnection(address, self._open(address))
 
-    def _open(self, address: Address) -> Wire:
+    def _open(self, address: Address, *, is_urgent: bool = False) -> Wire:
         host, port = address
         options = self._options
         provider = options.credential_provider
@@ -98,7 +98,7 @@ class BlockingPools(Pools[SimpleQueue[_Permit]]):
                 port,
                 options.connect_timeout_ms,
                 decode_responses=options.decodes_on_connection,
-                handshake=handshake,
+                handshake=handshake._replace(is_urgent=is_urgent),
                 tls=options.tls,
                 keepalive=options.keepalive,
             ).wire

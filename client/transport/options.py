@@ -44,16 +44,22 @@ _DEFAULT_IF_NONE = ("db", "health_check_interval", "max_connections", "protocol"
 
 
 class Handshake(NamedTuple):
-    """Encoded commands that open a connection. With `needs_primary`, the last one is HELLO."""
+    """Encoded commands that open a connection. With `needs_primary`, the last one is HELLO.
+
+    With `is_urgent`, the connection carries only commands that need nothing but the login.
+    """
 
     payload: bytes
     replies: int
     needs_primary: bool = False
+    is_urgent: bool = False
 
     def check(self, replies: list[Any]) -> None:
         """Raise a ClientError if the connection is unusable. A standalone server may reject READONLY."""
         for reply in replies:
-            if isinstance(reply, ResponseError) and not reply.is_cluster_disabled:
+            if isinstance(reply, ResponseError) and not (
+                reply.is_cluster_disabled or (self.is_urgent and reply.is_busy)
+            ):
                 raise reply
         if self.needs_primary:
             words = replies[-1].values() if isinstance(replies[-1], dict) else replies[-1]

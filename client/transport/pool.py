@@ -113,6 +113,12 @@ class Pools[PermitsT: Permits]:
             pool = pools.setdefault(address, NodePool(permits, options.health_check_interval * 1000, self._clock_ms))
         return pool
 
+    def _create_single_use_pool(self) -> NodePool[PermitsT]:
+        """Return a pool for one new connection, which is closed when it is released."""
+        pool = NodePool(self._create_permits(1), 0, self._clock_ms)
+        pool.close()
+        return pool
+
     def _exhausted_error(self, address: Address) -> PoolExhaustedError:
         host, port = address
         return PoolExhaustedError(f"all {self._options.max_connections} connections to {host}:{port} are in use")

@@ -39,7 +39,7 @@ class OfflineOperations(Operations):
         reader.feed(payload)
         return self.node.ask(*reader.gets())
 
-    def refresh_nodes(self) -> Iterator[Any]:
+    def refresh_nodes(self, *, is_urgent: bool = False) -> Iterator[Any]:
         yield from ()
 
     def reaches_one_server(self, name: str, mode: str) -> bool:
