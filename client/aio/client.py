@@ -9,7 +9,6 @@ from typing import Any, ClassVar, Literal, Self
 from redis.asyncio.lock import Lock
 from redis.cluster import ClusterNode
 from redis.commands import AsyncRedisClusterCommands
-from redis.commands.core import PubSubCommands  # older redis-py versions omit it from the cluster mixin
 from redis.exceptions import WatchError
 
 from ..api.base import ClientCore
@@ -42,7 +41,7 @@ from .shared import SharedConnections
 from .wire import listen
 
 
-class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands):  # type: ignore[misc]
     """The base class of `AsyncioClusterClient` and `TrioClusterClient`.
 
     It has the methods and exceptions of `ClusterClient`, but commands are awaited. Any number of tasks may share one
@@ -230,7 +229,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
             raise group.exceptions[0] from None
 
 
-class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands):  # type: ignore[misc]
     """A pipeline or transaction, created by `AsyncClusterClient.pipeline`.
 
     Command methods queue their command and are not awaited. Await `execute`, `watch`, `unwatch`, `discard` and `reset`,

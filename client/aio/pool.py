@@ -101,8 +101,4 @@ async def _exchange_or_close(wire: AsyncWire, batch: Batch, backend: Backend) ->
 
 async def _fetch_credentials(options: ClientOptions) -> Sequence[str] | None:
     provider = options.credential_provider
-    if provider is None:
-        return None
-    if hasattr(provider, "get_credentials_async"):  # absent in older versions of redis-py
-        return await provider.get_credentials_async()
-    return provider.get_credentials()
+    return None if provider is None else await provider.get_credentials_async()

@@ -43,8 +43,7 @@ class RedisPyRetry:
         # As in RedisCluster, rejections such as CLUSTERDOWN need not be among the supported errors.
         if isinstance(error, TransportError) and not isinstance(public, retry._supported_errors):
             return False
-        is_retryable = getattr(retry, "is_retryable", None)  # absent in older versions of redis-py
-        return is_retryable is None or bool(is_retryable(public))
+        return retry.is_retryable is None or bool(retry.is_retryable(public))
 
     def backoff_ms(self, failures: int) -> float:
         backoff = self._retry._backoff

@@ -10,8 +10,8 @@ from ..protocol.errors import NotRoutableError, RequestTimeoutError
 
 _REJECTION_CODES = ("BUSY ", "CLUSTERDOWN ", "MASTERDOWN ", "MISCONF ", "NOREPLICAS ", "TRYAGAIN ")
 """Temporary errors for which some of redis-py's clients have no exception class."""
-_NO_CONNECTION_MESSAGES = ("No connection available.", "Too many connections", MAX_CLIENTS)
-"""Errors that some versions of redis-py raise as a plain ConnectionError or ResponseError."""
+_NO_CONNECTION_MESSAGES = ("No connection available.", MAX_CLIENTS)
+"""Errors that redis-py can raise as a plain ConnectionError or ResponseError."""
 _TLS_REJECTIONS = ("CERTIFICATE", "UNKNOWN_CA", "ALERT_HANDSHAKE_FAILURE", "PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")
 _CAUSES_MAX = 16
 

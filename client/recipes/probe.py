@@ -81,12 +81,10 @@ def has_fixed_address(client: Any) -> bool:
 
 def has_timeout(client: Any) -> bool:
     """Return False if a client is known to wait forever for a reply."""
-    from redis.connection import AbstractConnection
-
     if hasattr(client, "operations") or not hasattr(client, "get_connection_kwargs"):
         return True  # The bundled clients always have `retry_timeout_ms`.
-    default = inspect.signature(AbstractConnection).parameters["socket_timeout"].default
-    return client.get_connection_kwargs().get("socket_timeout", default) is not None
+    options = client.get_connection_kwargs()
+    return "socket_timeout" not in options or options["socket_timeout"] is not None
 
 
 def probe(client: Any, key: bytes, timeout_s: float) -> Exception | None:
@@ -225,9 +223,7 @@ def _read_redis_py_settings(seeds: Sequence[Address], options: Mapping[str, Any]
         return None
     tls = None
     if issubclass(connection_class, redis.SSLConnection | redis.asyncio.SSLConnection):
-        # The defaults depend on the version of redis-py.
-        defaults = {name: each.default for name, each in inspect.signature(redis.SSLConnection).parameters.items()}
-        given = {name[4:]: value for name, value in {**defaults, **options}.items() if name.startswith("ssl_")}
+        given = {name[4:]: value for name, value in options.items() if name.startswith("ssl_")}
         supported = {name: given.pop(name) for name in inspect.signature(make_context).parameters if name in given}
         if any(given.values()):  # The password must not travel with fewer checks than the client makes.
             return None

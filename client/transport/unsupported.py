@@ -4,13 +4,13 @@ from typing import Final
 
 _ROWS: Final = (
     ("url", "Use from_url()."),
-    ("cluster_error_retry_attempts connection_error_retry_attempts", "Use retry=Retry(backoff, retries)."),
+    ("cluster_error_retry_attempts", "Use retry=Retry(backoff, retries)."),
     (
         "retry_on_timeout retry_on_error",
         "Timeouts and connection errors are retried by default where that is safe. Use retry or retry_writes.",
     ),
     (
-        "require_full_coverage skip_full_coverage_check",
+        "require_full_coverage",
         "Remove it: only the commands for an unserved slot fail. See the nodes' cluster-require-full-coverage.",
     ),
     ("reinitialize_steps topology_refresh_min_interval", "Use refresh_interval_ms."),
@@ -27,7 +27,6 @@ _ROWS: Final = (
     ("redis_connect_func", "Use credential_provider, client_name and db to set up connections."),
     ("legacy_responses", "Results have redis-py's default format. Use protocol or set_response_callback()."),
     ("cache cache_factory", "Use cache_config."),
-    ("charset errors", "Use encoding and encoding_errors."),
     ("event_dispatcher", "Use tracer_provider to observe commands."),
     ("policy_resolver metadata_resolver", "Use a command's target_nodes argument to override its routing."),
     (
