@@ -159,11 +159,14 @@ class Listener:
 
     def _unsubscribe(self, caller: _Caller, topics: Sequence[Topic]) -> Operation[None]:
         state = self.state
-        state.drop(topics)
+        connections = state.drop(topics)
         self._wake(but=caller)
         yield from self._flush()
-        while self._can_wait(caller) and state.is_unsubscribing and state.unread_count < MESSAGES_WAITING_MAX:
-            yield from self._step(caller, inf)
+        for connection in connections:
+            while (
+                self._can_wait(caller) and connection.is_unsubscribing() and state.unread_count < MESSAGES_WAITING_MAX
+            ):
+                yield from self._step(caller, inf)
 
     def _read(self, caller: _Caller, until_ms: float) -> Operation[Message | None]:
         is_late = False

@@ -106,6 +106,10 @@ class NodeConnection:
             self.pending.popleft()
         return True
 
+    def is_unsubscribing(self) -> bool:
+        """Return whether the node may still send messages of dropped topics. Any thread may call this."""
+        return any(command.endswith(b"UNSUBSCRIBE") for command, _ in [*self.pending])
+
     def is_awaiting(self, command: bytes, topic: Topic) -> bool:
         """Return whether a reply to this command and topic is outstanding. O(pending topics)."""
         return any(asked == command and topic in topics for asked, topics in self.pending)
@@ -169,8 +173,8 @@ class SubscriptionState:
             self._command(connection, b"SUBSCRIBE", added)
         return new
 
-    def drop(self, topics: Iterable[Topic]) -> None:
-        """Remove topics. Their messages keep arriving until the node has confirmed that."""
+    def drop(self, topics: Iterable[Topic]) -> list[NodeConnection]:
+        """Remove topics, and return their connections. Messages keep arriving until the nodes have confirmed that."""
         by_connection: dict[NodeConnection, list[Topic]] = {}
         for topic in topics:
             group = self.group_of(topic)
@@ -185,6 +189,7 @@ class SubscriptionState:
                     group.connection.groups.pop(group, None)
         for connection, dropped in by_connection.items():
             self._command(connection, b"UNSUBSCRIBE", dropped)
+        return [*by_connection]
 
     def topics(self, prefix: bytes) -> list[Topic]:
         """Return all topics of one kind."""
@@ -195,15 +200,9 @@ class SubscriptionState:
         return self._status_of(topic) not in (Status.CONFIRMED, None)
 
     @property
-    def is_unsubscribing(self) -> bool:
-        """Whether a node may still send messages of dropped topics."""
-        pending = [[*connection.pending] for connection in [*self.connections.values()]]  # Any thread may ask.
-        return any(command.endswith(b"UNSUBSCRIBE") for commands in pending for command, _ in commands)
-
-    @property
     def expects_messages(self) -> bool:
         """Whether more messages can arrive."""
-        return bool(self.groups) or self.is_unsubscribing
+        return bool(self.groups) or any(each.is_unsubscribing() for each in [*self.connections.values()])
 
     def group_of(self, topic: Topic) -> Group | None:
         """Return the group that a topic belongs in, if it exists."""
@@ -240,6 +239,7 @@ class SubscriptionState:
     def remove_connection(self, connection: NodeConnection) -> list[Group]:
         """Forget a closed connection and return the groups that it carried."""
         self.connections.pop(connection.push.address, None)
+        connection.pending.clear()
         groups = [*connection.groups]
         for group in groups:
             self.detach(group)
