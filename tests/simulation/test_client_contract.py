@@ -89,8 +89,8 @@ BUGS = {
         contracts.Subscriptions, changes.move_atomically, "gaps were counted",
     ),
     "message-dropped": Bug(
-        Edit("client.core.pubsub_state:SubscriptionState.next_message", "is not None",
-             "and not (message.kind == 'smessage' and b'7' in message.data)"),
+        Edit("client.core.pubsub_state:SubscriptionState.on_reply", "if message is not None:",
+             "if message is not None and not (message[0] == 'smessage' and b'7' in reply[-1]):"),
         contracts.Subscriptions, changes.fail_over, "without a gap",
     ),
     "subscribe-returns-early": Bug(
