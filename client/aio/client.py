@@ -9,7 +9,6 @@ from typing import Any, ClassVar, Literal, Self
 from redis.asyncio.lock import Lock
 from redis.cluster import ClusterNode
 from redis.commands import AsyncRedisClusterCommands
-from redis.commands.core import PubSubCommands  # older redis-py versions omit it from the cluster mixin
 from redis.exceptions import WatchError
 
 from ..api.base import ClientCore
@@ -42,7 +41,7 @@ from .shared import SharedConnections
 from .wire import listen
 
 
-class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands):  # type: ignore[misc]
     """The base class of `AsyncioClusterClient` and `TrioClusterClient`.
 
     It has the methods and exceptions of `ClusterClient`, but commands are awaited. Any number of tasks may share one
@@ -61,7 +60,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
 
     async def connect(self) -> Self:
         """Fetch the slot map and return the client. See `ClusterClient.connect`."""
-        await self.run(self.operations.connect())
+        await self.run(self.operations.connect_unless_busy())
         return self
 
     async def execute_command(self, *args: Any, **options: Any) -> Any:
@@ -230,7 +229,7 @@ class AsyncClusterClient(ClientCore, AsyncRedisClusterCommands, PubSubCommands):
             raise group.exceptions[0] from None
 
 
-class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands, PubSubCommands):  # type: ignore[misc]
+class AsyncPipeline(CommandQueue, AsyncRedisClusterCommands):  # type: ignore[misc]
     """A pipeline or transaction, created by `AsyncClusterClient.pipeline`.
 
     Command methods queue their command and are not awaited. Await `execute`, `watch`, `unwatch`, `discard` and `reset`,
@@ -287,7 +286,7 @@ class AsyncPubSub(SubscriberCore):
     get_sharded_message = get_message
 
     async def listen(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield messages until the subscriber is closed or has no subscriptions."""
+        """Yield messages until the subscriber is closed, or has neither subscriptions nor unread messages."""
         while self.subscribed:
             message = await self.get_message(timeout=None)
             if message is not None:

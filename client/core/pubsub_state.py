@@ -106,6 +106,10 @@ class NodeConnection:
             self.pending.popleft()
         return True
 
+    def is_unsubscribing(self) -> bool:
+        """Return whether the node may still send messages of dropped topics. Any thread may call this."""
+        return any(command.endswith(b"UNSUBSCRIBE") for command, _ in [*self.pending])
+
     def is_awaiting(self, command: bytes, topic: Topic) -> bool:
         """Return whether a reply to this command and topic is outstanding. O(pending topics)."""
         return any(asked == command and topic in topics for asked, topics in self.pending)
@@ -137,7 +141,7 @@ class SubscriptionState:
         """The groups without a connection."""
         self.connections: dict[tuple[str, int], NodeConnection] = {}
         self._report_confirmations = report_confirmations
-        self._messages: deque[tuple[Topic, Message]] = deque()
+        self._messages: deque[Message] = deque()
 
     # Topics
 
@@ -169,8 +173,8 @@ class SubscriptionState:
             self._command(connection, b"SUBSCRIBE", added)
         return new
 
-    def drop(self, topics: Iterable[Topic]) -> None:
-        """Remove topics. Their unread messages are discarded."""
+    def drop(self, topics: Iterable[Topic]) -> list[NodeConnection]:
+        """Remove topics, and return their connections. Messages keep arriving until the nodes have confirmed that."""
         by_connection: dict[NodeConnection, list[Topic]] = {}
         for topic in topics:
             group = self.group_of(topic)
@@ -185,6 +189,7 @@ class SubscriptionState:
                     group.connection.groups.pop(group, None)
         for connection, dropped in by_connection.items():
             self._command(connection, b"UNSUBSCRIBE", dropped)
+        return [*by_connection]
 
     def topics(self, prefix: bytes) -> list[Topic]:
         """Return all topics of one kind."""
@@ -193,6 +198,11 @@ class SubscriptionState:
     def is_unconfirmed(self, topic: Topic) -> bool:
         """Return whether a topic is subscribed but not confirmed."""
         return self._status_of(topic) not in (Status.CONFIRMED, None)
+
+    @property
+    def expects_messages(self) -> bool:
+        """Whether more messages can arrive."""
+        return bool(self.groups) or any(each.is_unsubscribing() for each in [*self.connections.values()])
 
     def group_of(self, topic: Topic) -> Group | None:
         """Return the group that a topic belongs in, if it exists."""
@@ -229,6 +239,7 @@ class SubscriptionState:
     def remove_connection(self, connection: NodeConnection) -> list[Group]:
         """Forget a closed connection and return the groups that it carried."""
         self.connections.pop(connection.push.address, None)
+        connection.pending.clear()
         groups = [*connection.groups]
         for group in groups:
             self.detach(group)
@@ -264,8 +275,7 @@ class SubscriptionState:
         if message is not None:
             kind, prefix = message
             pattern = reply[1] if prefix == PATTERN else None
-            topic = prefix, to_bytes(reply[1])
-            self._messages.append((topic, Message(kind, reply[-2], reply[-1], pattern)))
+            self._messages.append(Message(kind, reply[-2], reply[-1], pattern))
             return None
         word = to_bytes(reply[0]).upper()
         if word == b"PONG":
@@ -290,7 +300,7 @@ class SubscriptionState:
         if group.topics[topic] is Status.LOST:
             self.gaps += 1
         if self._report_confirmations:
-            self._messages.append((topic, Message(as_text(reply[0]), reply[1], reply[2])))
+            self._messages.append(Message(as_text(reply[0]), reply[1], reply[2]))
         group.topics[topic] = Status.CONFIRMED
         group.request = None
 
@@ -301,12 +311,8 @@ class SubscriptionState:
             self.detach(group)
 
     def next_message(self) -> Message | None:
-        """Return the oldest message whose topic is still subscribed, or None."""
-        while self._messages:
-            topic, message = self._messages.popleft()
-            if self._status_of(topic) is not None:
-                return message
-        return None
+        """Return the oldest message, or None."""
+        return self._messages.popleft() if self._messages else None
 
     @property
     def unread_count(self) -> int:
