@@ -25,12 +25,12 @@ from ..errors import NodeRefused, OperatorError
 from ..resharding.slot_keys import describe_stray_keys, unsharded_databases
 from .fetch_rdb import ReplicationConnection
 from .layout import reject_unfinished_import
+from .migrations import FORMAT, upgrade_manifest
 from .pause import wait_for_replica, writes_paused
 from .s3 import S3Error
 from .storage import MANIFEST, Location, Writer, find_backups, open_writer
 
 _UNSHARDED_FIELD = "whole_databases"  # The name in format 1.
-FORMAT = 1
 PAUSE_MAX_MS = 2_000
 """The write pause ends after this long, even if this process dies."""
 ATTEMPTS_MAX = 30
@@ -65,14 +65,14 @@ class Manifest:
     catalog_error: str = ""
     """Why the catalog was left out."""
     key_counts: tuple[int, ...] = ()
-    """The number of keys in each shard. The backups of 0.3.0 do not have it."""
+    """The number of keys in each shard, or nothing if it is unknown."""
     database_key_counts: tuple[int, ...] = ()
     """The number of keys in each database, up to the last one that has any."""
     cluster_id: str = ""
     """Like `cluster_name`, it is empty if the source had none."""
     cluster_name: str = ""
     addresses: tuple[str, ...] = ()
-    """Those of the source's nodes. They identify a source without an ID. The backups of 0.3.0 do not have them."""
+    """Those of the source's nodes. They identify a source without an ID."""
 
     def has_other_source(self, other: Manifest) -> bool:
         """Return whether the two backups are known to be of different clusters or servers."""
@@ -92,28 +92,22 @@ class Manifest:
 def read_manifest(directory: Location) -> Manifest:
     """Read a backup's manifest, or raise OperatorError if it is missing, damaged or in an unknown format."""
     try:
-        fields = json.loads((directory / MANIFEST).read_bytes())
-        if fields["format"] != FORMAT:
-            raise OperatorError(
-                f"{directory} has format {fields['format']}, but this version reads only format {FORMAT}"
-            )
-        shards = tuple(
-            ShardFile(**{**shard, "slots": tuple((first, last) for first, last in shard["slots"])})
-            for shard in fields["shards"]
-        )
-        unsharded = tuple(fields[_UNSHARDED_FIELD])
-        catalog = ShardFile(**{**fields["catalog"], "slots": ()}) if fields["catalog"] else None
-        sequence, catalog_error = int(fields["sequence"]), fields["catalog_error"]
-        key_counts = tuple(map(int, fields.get("key_counts", ())))
-        manifest = Manifest(
-            float(fields["created_at"]), shards, unsharded, sequence, catalog, catalog_error, key_counts
-        )
-        return replace(
-            manifest,
-            database_key_counts=tuple(map(int, fields.get("database_key_counts", ()))),
-            cluster_id=fields.get("cluster_id", ""),
-            cluster_name=fields.get("cluster_name", ""),
-            addresses=tuple(fields.get("addresses", ())),
+        fields = upgrade_manifest(directory / MANIFEST, json.loads((directory / MANIFEST).read_bytes()))
+        return Manifest(
+            created_at=float(fields["created_at"]),
+            shards=tuple(
+                ShardFile(**{**shard, "slots": tuple((first, last) for first, last in shard["slots"])})
+                for shard in fields["shards"]
+            ),
+            unsharded_databases=tuple(fields[_UNSHARDED_FIELD]),
+            sequence=int(fields["sequence"]),
+            catalog=ShardFile(**{**fields["catalog"], "slots": ()}) if fields["catalog"] else None,
+            catalog_error=fields["catalog_error"],
+            key_counts=tuple(map(int, fields["key_counts"])),
+            database_key_counts=tuple(map(int, fields["database_key_counts"])),
+            cluster_id=fields["cluster_id"],
+            cluster_name=fields["cluster_name"],
+            addresses=tuple(fields["addresses"]),
         )
     except FileNotFoundError:
         raise OperatorError(f"{directory} is not a backup: it has no {MANIFEST}") from None

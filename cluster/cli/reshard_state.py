@@ -4,10 +4,14 @@ import json
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from pyredis_cluster.node.storage.codecs.versions import check_version
+
 from .._util.files import write_atomically
 from ..errors import OperatorError
 from ..local.directory import make_private_directory, remove_private_directory
 from ..resharding.reshard import Goal
+
+VERSION = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +41,7 @@ def save_request(path: Path, request: ReshardRequest) -> None:
     """Write the state file, or raise OSError."""
     make_private_directory(path.parent)
     description = {
+        "version": VERSION,
         "sources": request.sources,
         "target": request.target,
         "slot_count": request.slot_count,
@@ -46,9 +51,10 @@ def save_request(path: Path, request: ReshardRequest) -> None:
 
 
 def load_request(path: Path) -> ReshardRequest | None:
-    """Return the saved request, or None if there is none. A damaged file raises OperatorError."""
+    """Return the saved request, or None if there is none. A damaged or later file raises OperatorError."""
     try:
-        description = json.loads(path.read_text())
+        description = {"version": 1, **json.loads(path.read_text())}
+        check_version(path, description["version"], VERSION, OperatorError)
         return ReshardRequest(
             sources=tuple(description["sources"]),
             target=description["target"],

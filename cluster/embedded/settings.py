@@ -6,10 +6,13 @@ from pathlib import Path
 
 from pyredis_cluster.node.config.kinds import ConfigError
 from pyredis_cluster.node.config.table import PATH_LINES, REDIS_MODULE_NAMES, by_name
+from pyredis_cluster.node.storage.codecs.versions import check_version
 
 from ..errors import LaunchError
 from .files import SETTINGS, SOCKET
 
+VERSION = 1
+"""The version of the whole directory. Version 1 is not written down, because 0.4.0 would take it for a setting."""
 FIXED = {
     "port": "0",
     "unixsocket": str(SOCKET),  # Relative, so that the length of the directory's path does not matter.
@@ -62,11 +65,20 @@ def read_stored(directory: Path) -> dict[str, str]:
     """Return the settings of the last server that started in a directory, or raise LaunchError."""
     path = directory / SETTINGS
     try:
-        return validate(json.loads(path.read_bytes()))
+        stored = {"version": 1, **json.loads(path.read_bytes())}
     except FileNotFoundError:
         return {}
-    except (ValueError, AttributeError, LaunchError) as error:
-        raise LaunchError(f"{path} is damaged: {error}. Delete it to return to the default settings.") from None
+    except (ValueError, TypeError) as error:
+        raise _explain_damage(path, error) from None
+    check_version(path, stored.pop("version"), VERSION, LaunchError)
+    try:
+        return validate(stored)
+    except LaunchError as error:
+        raise _explain_damage(path, error) from None
+
+
+def _explain_damage(path: Path, error: Exception) -> LaunchError:
+    return LaunchError(f"{path} is damaged: {error}. Delete it to return to the default settings.")
 
 
 def require_same(directory: Path, wanted: Mapping[str, str]) -> None:

@@ -57,13 +57,13 @@ from .directory import (
     remove_private_directory,
 )
 from .fork_server import ForkServer, Launch
+from .migrations import DESCRIPTION_VERSION, upgrade_description
 from .ports import BUS_PORT_OFFSET, GATEWAY_PORT_OFFSET, reachable_host, require_free_ports
 from .processes import ProcessHandle
 from .sentinel import plan_group, select_settings
 from .shutdown import shut_down
 from .startup import NodeProbe, require_login, spawn_all, wait_until_serving
 
-DESCRIPTION_VERSION = 1
 DATABASES = 16
 """The default of a standalone server. All databases except 0 are unsharded."""
 NODES_MAX = 1_000
@@ -135,9 +135,7 @@ class LaunchedCluster:
         """Load the cluster in a directory, or raise LaunchError."""
         path = directory / DESCRIPTION_NAME
         try:
-            description = json.loads(path.read_text())
-            if description["version"] != DESCRIPTION_VERSION:
-                raise LaunchError(f"{path} has unsupported version {description['version']}")
+            description = upgrade_description(path, json.loads(path.read_text()))
             cluster = cls(
                 directory=directory.absolute(),
                 bind=description["bind"],

@@ -9,6 +9,7 @@ from ..admin.topology import Member, Topology
 from ..errors import LaunchError, PlanError
 from .directory import SCALE_PLAN_NAME
 from .launcher import NODES_MAX, LaunchedCluster
+from .migrations import SCALE_PLAN_VERSION, upgrade_scale_plan
 from .ports import require_free_ports
 
 
@@ -33,16 +34,16 @@ class ScalePlan:
         """Return the cluster's unfinished plan, if any, or raise LaunchError."""
         path = cluster.directory / SCALE_PLAN_NAME
         try:
-            return cls(**json.loads(path.read_text()))
+            return cls(**upgrade_scale_plan(path, json.loads(path.read_text())))
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, TypeError) as error:
+        except (OSError, ValueError, KeyError, TypeError) as error:
             raise LaunchError(f"cannot read {path}: {error}. Use --start-over to discard it.") from error
 
     def save(self, cluster: LaunchedCluster) -> None:
         path = cluster.directory / SCALE_PLAN_NAME
         try:
-            write_atomically(path, json.dumps(asdict(self)) + "\n", 0o600)
+            write_atomically(path, json.dumps({"version": SCALE_PLAN_VERSION, **asdict(self)}) + "\n", 0o600)
         except OSError as error:
             raise LaunchError(f"cannot write {path}: {error.strerror}") from error
 

@@ -12,6 +12,7 @@ from ...native.binding import overridden_in_c
 from ...storage.codecs import rdb
 from ...storage.codecs.crc64 import crc64
 from ...storage.codecs.errors import RdbFormatError
+from ...storage.codecs.versions import DATA_VERSION, DATA_VERSION_AUX, check_version
 from ...storage.keyspace.database import Value
 from ...storage.types.base import LOADERS, Limits, packing_limits, read_value
 from ...storage.types.hash import templates
@@ -237,6 +238,8 @@ class SnapshotReader:
         if opcode == rdb.OPCODE_AUX:
             name, position = rdb.read_string(buffer, position)
             value, position = rdb.read_string(buffer, position)
+            if name == DATA_VERSION_AUX:
+                check_version("the snapshot", value, DATA_VERSION, RdbFormatError)
             if len(self.aux) < AUX_FIELDS_MAX:
                 self.aux[name] = value
         elif opcode == rdb.OPCODE_FUNCTION2:

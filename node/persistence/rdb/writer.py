@@ -9,6 +9,7 @@ from typing import Final
 from ...native.binding import overridden_in_c
 from ...storage.codecs import rdb
 from ...storage.codecs.crc64 import crc64
+from ...storage.codecs.versions import DATA_VERSION, DATA_VERSION_AUX
 from ...storage.expiry_index import ExpiryIndex
 from ...storage.keyspace.database import Database, Value
 from ...storage.keyspace.keyspace import Keyspace
@@ -36,7 +37,7 @@ class Progress:
 def aux_fields(
     *, now_ms: int, used_memory_bytes: int, repl_id: str = "", repl_offset: int = 0, stream_database: int = -1
 ) -> dict[bytes, bytes]:
-    """Return the AUX fields that Redis writes, in its order."""
+    """Return the AUX fields that Redis writes, in its order, and the version of the node's own additions."""
     fields = {
         b"redis-ver": REDIS_VERSION.encode(),
         b"redis-bits": b"64",
@@ -48,6 +49,7 @@ def aux_fields(
         fields[b"repl-id"] = repl_id.encode()
         fields[b"repl-offset"] = b"%d" % repl_offset
     fields[b"aof-base"] = b"0"
+    fields[DATA_VERSION_AUX] = b"%d" % DATA_VERSION
     return fields
 
 
