@@ -140,6 +140,8 @@ def _inspect_nodes_conf(path: Path) -> Finding:
 def _inspect_catalog(path: Path) -> Finding:
     try:
         return Finding(path, f"catalog version {store.read_saved(path).catalog.stamp.version}")
+    except store.LaterCatalogError as error:
+        raise OperatorError(str(error)) from None
     except ValueError as error:
         return Finding(path, "unusable", f"{path} is damaged: {error}. {store.DAMAGE_REMEDY}")
 

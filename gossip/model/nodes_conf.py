@@ -5,7 +5,7 @@ State that Redis's format has no field for goes into the `vars` line, where Redi
 `slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
 `catalogVote`, `cededEpoch` (`Voter.saved_offer_epoch`), `successorVotes` (see `SuccessorVotes`) and `wholeDatabases`
 (the epoch and bitmap of unsharded databases).
-`minProtocol` is the oldest protocol version that may start from this node's files.
+`minProtocol` is the file's version: the oldest protocol version that may start from this node's files.
 The last one, `checksum`, is the CRC-32 of everything before it.
 """
 
@@ -30,6 +30,7 @@ from .member import (
     Removal,
     SavedLine,
 )
+from .nodes_conf_migration import upgrade_var
 from .position import parse_position
 from .protocol import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
 from .slots import SLOT_COUNT
@@ -240,6 +241,8 @@ class SavedState:
     removals: list[Removal] = field(default_factory=list)
     catalog_vote: CatalogVote = field(default_factory=CatalogVote)
     has_aof: bool = False
+    is_unversioned: bool = False
+    """Whether a release before 0.3.0 has written the file, so that the data files may lack an epoch."""
 
 
 def load(text: str) -> SavedState:
@@ -260,7 +263,7 @@ def load(text: str) -> SavedState:
             f"This node's files need cluster protocol version {needed[1]}, but this release has {PROTOCOL_VERSION}. "
             "Use the release that wrote them, and roll back by one release at a time."
         )
-    state = SavedState("", {})
+    state = SavedState("", {}, is_unversioned=not needed and " versions " in lines[-1])
     versions: Mapping[str, int] = {}
     for line in lines:
         words = line.split()
@@ -287,7 +290,7 @@ def _read_vars(words: list[str], state: SavedState) -> dict[str, int]:
     versions: dict[str, int] = {}
     if len(words) % 2 == 0:
         raise ValueError("an odd number of words was expected")
-    for name, value in zip(words[1::2], words[2::2], strict=True):
+    for name, value in map(upgrade_var, words[1::2], words[2::2]):
         if name.lower() == "currentepoch":
             state.current_epoch = int(value)
         elif name.lower() == "lastvoteepoch":
@@ -344,8 +347,7 @@ def _read_catalog_vote(text: str) -> CatalogVote:
 
 
 def _read_removal(text: str) -> Removal:
-    version, node_id, author_id, author_version, *rest = text.split(":")
-    [void_from] = rest or ["0"]  # The files of 0.3.0 lack this field.
+    version, node_id, author_id, author_version, void_from = text.split(":")
     return Removal(int(version), _node_id(node_id), _node_id(author_id), int(author_version), int(void_from))
 
 

@@ -67,7 +67,7 @@ class NodesFile:
         try:
             return load(text)
         except NewerConfig as error:
-            raise NodesFileError(str(error)) from None
+            raise NodesFileError(f"{self._path.locate()}: {error}") from None
         except CorruptedConfig as error:
             raise NodesFileError(
                 f'Unrecoverable error: corrupted cluster config file "{error}". {DAMAGE_REMEDY}'

@@ -1,8 +1,9 @@
 """The file beside nodes.conf that has the contents of the catalog. The node's votes are in nodes.conf."""
 
+import re
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import PurePath
-from typing import Final
+from typing import Any, Final
 from zlib import crc32
 
 from pyredis_cluster.gossip.model.member import NO_CATALOG
@@ -11,9 +12,11 @@ from pyredis_cluster.gossip.model.nodes_conf import SavedState
 from ...config.config import ConfigFileError
 from ...host.files import TrackedPath, write_atomically
 from ...host.system import HOST
+from ...storage.codecs.versions import check_version
 from .model import Catalog, Change, Holding, pack, unpack
 
 SUFFIX: Final = ".catalog"
+VERSION: Final = 1
 DAMAGE_REMEDY: Final = (
     "Replace it with a copy from a member that is up to date. Or delete it, and start this node once with "
     "--cluster-allow-data-loss yes. If the cluster has passwords, also give it --requirepass, because it has none of "
@@ -21,21 +24,32 @@ DAMAGE_REMEDY: Final = (
 )
 
 
+class LaterCatalogError(ValueError):
+    """A later release has written the file."""
+
+
 def _checksum(data: bytes) -> bytes:
-    return b"CATALOG1 %08x" % crc32(data)
+    return b"CATALOG%d %08x" % (VERSION, crc32(data))
 
 
 def read_saved(path: PurePath) -> Holding:
-    """Read the file, or raise OSError, or ValueError if it is damaged."""
+    """Read the file, or raise OSError, or ValueError if it is damaged or from a later release."""
     return _read(path)[0]
 
 
 def _read(path: PurePath) -> tuple[Holding, Sequence[str] | None]:
     header, _, data = HOST.read_file(path).partition(b"\n")
+    if marked := re.match(rb"CATALOG([1-9]\d*) ", header):
+        check_version(path, marked[1], VERSION, LaterCatalogError)
     if header != _checksum(data):
         raise ValueError("wrong checksum")
-    catalog, _, _, epoch, proposal, *more = unpack(data)  # Version 0.3.0 used the other two fields, and had no more.
-    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal)), more[0] if more else None
+    catalog, _, _, epoch, proposal, members, *_ = _upgrade(unpack(data))
+    return Holding(Catalog.decode(catalog), epoch, proposal and Change.decode(proposal)), members
+
+
+def _upgrade(fields: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Add the members, which 0.3.0 did not record. Only that release used the second and third fields."""
+    return (*fields, None) if len(fields) == 5 else fields
 
 
 class CatalogStore:
@@ -51,6 +65,8 @@ class CatalogStore:
             self.saved, self._members = _read(self._path.locate())
         except FileNotFoundError:
             self.saved, self._members = Holding(), None
+        except LaterCatalogError as error:
+            raise ConfigFileError(str(error)) from None
         except (OSError, ValueError) as error:
             raise ConfigFileError(f"Can't read the catalog {self._path.locate()}: {error}. {DAMAGE_REMEDY}") from None
 

@@ -18,7 +18,7 @@ _VALUE: Final = re.compile(
 )
 ANCESTORS_MAX: Final = 16
 SENTINEL_SHARD_ID: Final = "0" * 40
-"""In the data files of 0.3.0, the only sign that Sentinel monitors a replica."""
+"""In the data files of 0.2.0 and 0.3.0, the only sign that Sentinel monitors a replica."""
 
 
 class DataEpoch:
