@@ -18,6 +18,7 @@ from ..cluster.core_setup import bind_sockets, create_core, find_own_record, fol
 from ..cluster.data_effects import DataEffects
 from ..cluster.driver import CoreDriver
 from ..cluster.durability import Durability
+from ..cluster.epoch_migration import upgrade_epoch
 from ..cluster.fence import Fence
 from ..cluster.gateway.gateway import Gateway
 from ..cluster.loaded_slots import require_latest_data, require_own_data
@@ -306,7 +307,7 @@ class DataNode(Server):
         with ExitStack() as on_error:
             sockets = on_error.enter_context(closing(bind_sockets(config, secret)))
             file = on_error.enter_context(closing(NodesFile(config.cluster_config_file)))
-            saved = file.load()
+            self._saved_state = saved = file.load()
             if not config.cluster_allow_data_loss:
                 store.require_match(saved)
             record = replace(find_own_record(saved, sockets, secret.keyring), catalog=store.saved.stamp)
@@ -547,6 +548,8 @@ class DataNode(Server):
             require_latest_data(
                 self.context, core, offset=offset, has_found_aof=bool(self.append_only.files.manifest.files)
             )
+            if self._saved_state and self.loader.loading:
+                upgrade_epoch(self.journal.epoch, self.loader.loading.aux, self._saved_state)
 
     def on_data_loaded(self) -> None:
         self.replication.on_data_loaded()
