@@ -289,7 +289,7 @@ CLUSTER: tuple[Directive, ...] = (
     Int("min-sync-replicas", 0, 0, SYNC_MEMBERS_MAX - 1, HIDDEN),
     Bool("cluster-allow-data-loss", False, HIDDEN),
     Int("cluster-databases", 1, 1, INT_MAX, IMMUTABLE | HIDDEN),
-    Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN),
+    Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN, alias="cluster-whole-databases"),
     Int("cluster-ping-interval", 0, 0, LONG_MAX, HIDDEN | IGNORED),
     Int("cluster-port", 0, 0, PORT_MAX, IMMUTABLE),
     String("cluster-announce-ip", "", check=_check_announced_ip),
@@ -416,7 +416,7 @@ SECRET_LINES = frozenset(
 )
 """Lines that may contain a password. Error messages redact them."""
 
-DEPRECATED = ("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands")
+DEPRECATED = ("list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands", "cluster-voters")
 """Accepted in a config file with one argument, and ignored, as Redis does."""
 
 PATH_LINES = frozenset(
