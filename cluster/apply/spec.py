@@ -15,6 +15,7 @@ from pyredis_cluster.node.cluster.catalog.model import USERS
 from pyredis_cluster.node.cluster.catalog.settings import check_limits
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.protocol.errors import CommandError
+from pyredis_cluster.node.storage.codecs.versions import check_version
 
 from ..admin.acl import find_password
 from ..admin.catalog import APPLY_ENTRIES, NAME, SPEC
@@ -24,6 +25,7 @@ from ..admin.settings import canonical_name
 from ..errors import PlanError
 
 _TYPE_NAMES = {int: "an integer", str: "a string", list: "an array", dict: "a table"}
+_STORED_VERSION = 1
 _STORED_FIELDS = ("shards", "replicas", "durability", "entry_names", "replica_minimums")
 
 
@@ -56,13 +58,14 @@ class ClusterSpec:
     def encode(self) -> str:
         """Return the value of the catalog's `SPEC`. The name, the users and the settings are entries of their own."""
         fields = {key: getattr(self, key) for key in _STORED_FIELDS}
-        return json.dumps({**fields, "nodes": [*map(str, self.nodes)]}, sort_keys=True)
+        return json.dumps({**fields, "version": _STORED_VERSION, "nodes": [*map(str, self.nodes)]}, sort_keys=True)
 
     @classmethod
     def find_stored(cls, catalog: Mapping[str, str]) -> ClusterSpec | None:
-        """Return the desired state in a catalog, without `entries`, or None if there is none."""
+        """Return the desired state in a catalog, without `entries`, or None. A later format raises PlanError."""
         try:
-            stored = json.loads(catalog[SPEC])
+            stored = {"version": 1, **json.loads(catalog[SPEC])}
+            check_version(f"the catalog's {SPEC}", stored["version"], _STORED_VERSION, PlanError)
             fields = {key: stored[key] for key in _STORED_FIELDS}
             return cls(nodes=tuple(map(Address.parse, stored["nodes"])), name=catalog[NAME], **fields)
         except KeyError, ValueError, TypeError:

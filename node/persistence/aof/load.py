@@ -23,6 +23,7 @@ from ...protocol.errors import is_internal_error, is_missing_dependency
 from ...protocol.parser import RequestParser
 from ...storage.codecs.errors import DamageError, LoadError, RdbFormatError
 from ...storage.codecs.rdb import MAGIC, MAGIC_VALKEY
+from ...storage.codecs.versions import DATA_VERSION, DATA_VERSION_MARK, check_version
 from ..rdb.load import READ_BYTES, FileLoad, log_metadata
 from . import inventory
 from .blocks import BlockReader, is_damaged_header
@@ -330,6 +331,8 @@ class _CommandReader:
             return False
         for line, after in self._parser.annotations:
             self._annotated_to = position = self._read_offset - after
+            if line.startswith(DATA_VERSION_MARK):
+                check_version(self._name, line.removeprefix(DATA_VERSION_MARK), DATA_VERSION, LoadError)
             if line.startswith(ID_MARK):
                 self._on_id(line.removeprefix(ID_MARK))
             if line.startswith(HISTORY_MARK):
