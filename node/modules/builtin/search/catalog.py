@@ -82,7 +82,7 @@ _load_synonyms: Final = lru_cache(16)(Synonyms.from_bytes)
 
 def read_synonyms(context: Context, schema: Schema) -> Synonyms:
     data = context.metadata.get(SYNONYMS + schema.name)
-    return _NO_SYNONYMS if data is None else _load_synonyms(data)
+    return _NO_SYNONYMS if data is None else _load_synonyms(data, schema.language)
 
 
 def check_entry(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
@@ -93,7 +93,7 @@ def check_entry(name: bytes, metadata: Mapping[bytes, bytes]) -> None:
     if name.startswith(INDEX):
         load_schema(name.removeprefix(INDEX), value)
     elif name.startswith(SYNONYMS):
-        _load_synonyms(value)
+        _load_synonyms(value, "english")  # Any language shows whether the entry is valid.
     elif not name.startswith(ALIAS):
         raise CommandError(f"Unknown search metadata `{decode_text(name)}`")
 

@@ -4,6 +4,8 @@ from collections.abc import Iterable
 
 import msgpack
 
+from .analysis import fold_word
+
 
 class Synonyms:
     """The synonyms of an index. They do not change.
@@ -20,8 +22,13 @@ class Synonyms:
                 self._members.setdefault(group, []).append(term)
 
     @classmethod
-    def from_bytes(cls, data: bytes) -> Synonyms:
-        return cls(msgpack.unpackb(data))
+    def from_bytes(cls, data: bytes, language: str) -> Synonyms:
+        """Decode the groups, and fold their terms again, because 0.2.0 stored them only in lower case."""
+        groups: dict[str, list[bytes]] = {}
+        for term, ids in msgpack.unpackb(data).items():
+            folded = fold_word(term, language)
+            groups[folded] = [*dict.fromkeys([*groups.get(folded, ()), *ids])]
+        return cls(groups)
 
     def to_bytes(self) -> bytes:
         return bytes(msgpack.packb(self.groups))

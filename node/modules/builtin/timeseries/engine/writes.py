@@ -227,7 +227,8 @@ class _Batch:
             if not series.needs_compaction(time_ms):
                 return
             destinations = compaction.open_destinations(context, self._name, series)
-        compaction.check_writable(series, destinations, time_ms)
+        if not (context.is_replaying and time_ms > self._last_ms):  # 0.2.0 accepted and journaled any append.
+            compaction.check_writable(series, destinations, time_ms)
         self._destinations = destinations
 
     def _store(self, samples: list[Sample]) -> None:
