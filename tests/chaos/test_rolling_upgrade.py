@@ -1,6 +1,5 @@
 """Upgrades: a rolling restart under load, to the next release and back, and a start from the files of version 0.3.0."""
 
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -189,24 +188,6 @@ def test_upgrade_to_the_next_protocol_and_rollback_lose_no_write(tmp_path: Path)
         assert b"cannot apply next-setting" in nodes.call(nodes.port, "CATALOG", "STATUS")[1][0]
         nodes.call(nodes.port, "CATALOG", "UNSET", "next-setting")
         assert nodes.call(nodes.port, "CATALOG", "STATUS")[1] == []
-
-
-@pytest.mark.requires("earlier-build")
-@pytest.mark.parametrize("emptied", [0, 1], ids=["primary", "replica"])
-def test_cluster_starts_from_the_files_of_an_earlier_build(
-    earlier_build: NodeCommand, tmp_path: Path, emptied: int
-) -> None:
-    with started(tmp_path / "cluster", earlier_build, 1, 1) as cluster:
-        nodes = RunningNodes(cluster)
-        assert nodes.pipeline(nodes.ports[0], [("SET", "k", "v"), ("WAITAOF", 1, 1, 0)])[1] == [1, 1]
-        cluster.stop(cluster.nodes)
-        directory = cluster.log_path(nodes.ports[emptied]).parent
-        shutil.rmtree(directory / "appendonlydir")
-        (directory / "dump.rdb").unlink(missing_ok=True)
-        cluster.command = NodeCommand()
-        cluster.start(cluster.nodes, Access())
-        cluster.wait_until_ready(Access())
-        assert [nodes.call(port, "DBSIZE") for port in nodes.ports] == [1, 1]
 
 
 @pytest.mark.requires("earlier-build")

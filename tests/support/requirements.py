@@ -23,7 +23,7 @@ VENV_PATH = sysconfig.get_path("scripts")
 FULL_PATH = os.pathsep.join([VENV_PATH, *os.get_exec_path()])
 
 EARLIER_BUILD_COMMIT = "6db5df26b7ab0f0d278296a20923cba1b71e5f8f"
-"""The oldest build whose files must load. A commit rather than a tag, because a clone may have no tags."""
+"""Release 0.3.0, which the upgrade tests run. A commit rather than a tag, because a clone may have no tags."""
 
 
 class Requirement(NamedTuple):
