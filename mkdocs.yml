@@ -84,6 +84,7 @@ nav:
       - reference/time-series.md
       - reference/consistency-details.md
       - reference/recovery-details.md
+      - reference/stored-formats.md
       - reference/platforms.md
       - reference/benchmarks.md
       - reference/endurance.md
