@@ -377,6 +377,7 @@ def test_aux_fields_match_redis() -> None:
         b"repl-id",
         b"repl-offset",
         b"aof-base",
+        b"pyredis-format",
     ]
     assert fields[b"ctime"] == b"5"
 
