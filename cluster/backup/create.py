@@ -204,7 +204,7 @@ def _save_catalog(members: Sequence[Member], writer: Writer) -> tuple[ShardFile 
     if not values:
         return None, ""
     data = json.dumps(values, indent=2).encode()
-    name = writer.write("catalog.json", [data], 0o600)
+    name = writer.write("catalog.json", [data])
     return ShardFile(name, (), "", len(data), hashlib.sha256(data).hexdigest()), ""
 
 

@@ -34,7 +34,7 @@ class DirectoryWriter(Closeable):
         self._is_new = not directory.exists()
         if self._is_new and directory.is_symlink():  # Its volume may not be mounted.
             raise OperatorError(f"{directory} is a link to {directory.readlink()}, which does not exist")
-        directory.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(0o700, parents=True, exist_ok=True)
         with ExitStack() as stack:
             _lock_directory(directory, stack)
             if any(path.name not in (self._unfinished.name, "lost+found") for path in directory.iterdir()):
@@ -43,9 +43,9 @@ class DirectoryWriter(Closeable):
             self._unfinished.mkdir()
             self._lock = stack.pop_all()
 
-    def write(self, name: str, chunks: Iterable[bytes], mode: int = 0o666) -> str:
+    def write(self, name: str, chunks: Iterable[bytes]) -> str:
         """Store a file, and return the name that it got."""
-        with open(self._unfinished / name, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as file:
+        with open(self._unfinished / name, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             file.writelines(chunks)
             file.flush()
             sync_file(file.fileno())
@@ -91,8 +91,8 @@ class S3Writer(Closeable):
         self._directory = directory
         self._unfinished: list[S3Path] = []
 
-    def write(self, name: str, chunks: Iterable[bytes], mode: int = 0o666) -> str:
-        """Store an object. Whatever the mode, it is private unless the bucket's policy shares it."""
+    def write(self, name: str, chunks: Iterable[bytes]) -> str:
+        """Store an object, which is private unless the bucket's policy shares it."""
         path = self._directory / name.replace(".", f"-{secrets.token_hex(4)}.")
         self._unfinished.append(path)
         path.upload(chunks)

@@ -47,7 +47,7 @@ def save_request(path: Path, request: ReshardRequest) -> None:
         "slot_count": request.slot_count,
         "goals": [{"shard_ids": sorted(goal.shard_ids), "slots": goal.slots} for goal in request.goals],
     }
-    write_atomically(path, json.dumps(description) + "\n", 0o600)
+    write_atomically(path, json.dumps(description) + "\n")
 
 
 def load_request(path: Path) -> ReshardRequest | None:

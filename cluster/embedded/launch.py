@@ -25,7 +25,6 @@ def start_server(directory: Path, link: Path, settings: Mapping[str, str], serve
     """Start a server that inherits the lock, without waiting until it is ready."""
     with suppress(FileNotFoundError):
         (directory / LOG).replace(directory / PREVIOUS_LOG)
-    (directory / LOG).touch(0o600)
     python = _find_python()
     argv = [python, *_DETACH, python, *_PROGRAM, str(directory), str(link)]
     environment = add_import_path(os.environ) | {"PYREDIS_EMBEDDED_SETTINGS": json.dumps(settings)}

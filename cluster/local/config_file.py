@@ -109,7 +109,10 @@ def find_log(directory: Path) -> Path:
 
 
 def _read_config(path: Path) -> list[tuple[str, str]]:
-    return [line.partition(" ")[::2] for line in map(os.fsdecode, path.read_bytes().splitlines())]
+    return [
+        line.partition(" ")[::2]
+        for line in path.read_text("utf-8-sig", "surrogateescape").removesuffix("\n").split("\n")
+    ]
 
 
 def unpin_config(path: Path) -> None:
@@ -118,4 +121,4 @@ def unpin_config(path: Path) -> None:
     pinned = Path(unquote(dict(lines).get("dir", "")))
     if pinned.name == path.parent.name:
         kept = [make_setting_movable(name, value, pinned.parent) for name, value in lines if name != "dir"]
-        write_atomically(path, format_config(kept), 0o600)
+        write_atomically(path, format_config(kept))

@@ -59,7 +59,7 @@ def directory_arguments(directory: Path) -> tuple[object, ...]:
 
 def make_private_directory(directory: Path) -> None:
     """Create a directory, with a .gitignore unless the user already keeps other files in it."""
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o700, parents=True, exist_ok=True)
     ignore = directory / IGNORE_NAME
     if not ignore.exists() and (directory.name == DEFAULT_DIRECTORY.name or not any(directory.iterdir())):
         ignore.write_text(IGNORE_TEXT)

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, NoReturn
 from pyredis_cluster.node.host import platform
 
 from .._util.closeable import Closeable
+from .._util.invocation import add_import_path
 from ..errors import LaunchError
 from . import processes
 from .processes import ProcessHandle
@@ -54,7 +55,9 @@ class ForkServer(Closeable):
         self._socket.settimeout(REPLY_TIMEOUT_S)
         program = [*_PROGRAM, str(os.getpid()), str(bound_to or "")]
         with theirs:
-            self.process = processes.spawn(program, Path(os.devnull), stdin=theirs.fileno())
+            self.process = processes.spawn(
+                program, Path(os.devnull), add_import_path(os.environ), stdin=theirs.fileno()
+            )
 
     def spawn(self, arguments: Sequence[str], log_path: Path, cwd: Path = Path()) -> ProcessHandle:
         """Start one node. See `spawn_all`."""
@@ -197,7 +200,7 @@ def _become_node(arguments: list[str], log_path: str, cwd: str, server_pid: int)
     try:
         os.setsid()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        log = os.open(log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        log = os.open(log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         devnull = os.open(os.devnull, os.O_RDONLY)
         for source, target in ((devnull, 0), (log, 1), (log, 2)):
             os.dup2(source, target)

@@ -203,7 +203,7 @@ class LaunchedCluster:
         }
         path = self.directory / DESCRIPTION_NAME
         try:
-            write_atomically(path, json.dumps(description, indent=2) + "\n", 0o600)
+            write_atomically(path, json.dumps(description, indent=2) + "\n")
         except OSError as error:
             raise LaunchError(f"cannot write {path}: {error.strerror}") from error
 
@@ -314,12 +314,12 @@ class LaunchedCluster:
         """
         directory = self.node_directory(port)
         try:
-            directory.mkdir(parents=True)
+            directory.mkdir(0o700, parents=True)
         except FileExistsError:
             raise LaunchError(f"{directory} already exists. Remove it, or choose another port or --dir.") from None
         node = LaunchedNode(port, chosen_gateway_port=gateway_port, is_sentinel=sentinel)
         template = self if login is None else replace(self, settings=with_values(self.settings, login))
-        write_atomically(directory / CONFIG_NAME, template._config_text(node, witness=witness), 0o600)
+        write_atomically(directory / CONFIG_NAME, template._config_text(node, witness=witness))
         self.nodes.append(node)
         return node
 
@@ -604,7 +604,7 @@ def prepare(
     except OSError as error:
         raise LaunchError(f"cannot use {directory}: {error.strerror}") from error
     try:
-        write_atomically(directory / SECRET_NAME, secrets.token_hex(SECRET_BYTES) + "\n", 0o600)
+        write_atomically(directory / SECRET_NAME, secrets.token_hex(SECRET_BYTES) + "\n")
         if tls and certificates is not None:
             shutil.copytree(certificates, cluster.directory / TLS_NAME)
         elif tls:

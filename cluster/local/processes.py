@@ -127,7 +127,7 @@ def spawn(
         OSError: If the program cannot be executed.
     """
     # posix_spawn cannot start a session in the Python builds of conda and uv.
-    with log_path.open("ab") as log:
+    with open(log_path, "ab", opener=lambda path, flags: os.open(path, flags, 0o600)) as log:
         process = subprocess.Popen(
             argv,
             cwd=cwd,

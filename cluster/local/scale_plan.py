@@ -43,7 +43,7 @@ class ScalePlan:
     def save(self, cluster: LaunchedCluster) -> None:
         path = cluster.directory / SCALE_PLAN_NAME
         try:
-            write_atomically(path, json.dumps({"version": SCALE_PLAN_VERSION, **asdict(self)}) + "\n", 0o600)
+            write_atomically(path, json.dumps({"version": SCALE_PLAN_VERSION, **asdict(self)}) + "\n")
         except OSError as error:
             raise LaunchError(f"cannot write {path}: {error.strerror}") from error
 

@@ -29,10 +29,10 @@ class Gateway:
         self._access = access
         workspace = get_workspace()
         directory = workspace.new_path()
-        directory.mkdir()
+        directory.mkdir(0o700)
         self._log_path = directory / LOG_NAME
         listening = [("port", "0"), ("bind", address.host), ("gateway-port", str(address.port))]
-        write_atomically(directory / CONFIG_NAME, format_config([*listening, ("save", "''"), *directives]), 0o600)
+        write_atomically(directory / CONFIG_NAME, format_config([*listening, ("save", "''"), *directives]))
         self.process = workspace.forks.spawn([str(directory / CONFIG_NAME)], self._log_path)
         try:
             wait_for(self._describe_unready, START_TIMEOUT_S)

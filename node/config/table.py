@@ -179,7 +179,7 @@ TLS: tuple[Directive, ...] = (
     Bool("tls-session-caching", True),
     # Python's ssl module cannot change these OpenSSL defaults.
     Int("tls-session-cache-size", 20 << 10, 0, INT_MAX, IGNORED),
-    Int("tls-session-cache-timeout", 7200, 0, INT_MAX, REJECTED),
+    Int("tls-session-cache-timeout", 7200, 0, INT_MAX, IGNORED),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("cert-file", "key-file")),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("client-cert-file", "client-key-file")),
     *(String(f"tls-{name}", "", VOLATILE) for name in ("dh-params-file", "ca-cert-file", "ca-cert-dir")),

@@ -39,6 +39,7 @@ def install() -> None:
     threading.excepthook = lambda failure: report("a thread", failure.exc_value)
     sys.unraisablehook = lambda failure: report("a finalizer", failure.exc_value)
     open_record()
+    traceback.format_exception(Exception())  # The first call imports modules, which takes a descriptor too.
 
 
 @cache

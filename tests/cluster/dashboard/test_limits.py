@@ -95,6 +95,9 @@ def test_stalled_connections_displace_only_those_of_their_address(api: Api, stal
 
 def test_malformed_upgrade_ends_only_its_connection(api: Api) -> None:
     with connect(api, "127.0.0.2") as sock:
-        sock.sendall(b"GET / HTTP/1.1\r\nHost: localhost\r\nUpgrade: h2c\r\nHTTP2-Settings: A\r\n\r\n")
+        sock.sendall(
+            b"GET / HTTP/1.1\r\nHost: localhost\r\n"
+            b"Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: A\r\n\r\n"
+        )
         wait_for_close(sock)
     api.log_in("default", "admin")
