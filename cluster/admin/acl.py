@@ -10,6 +10,7 @@ from contextlib import suppress
 from hashlib import sha256
 
 from pyredis_cluster.node.cluster.catalog.model import USERS
+from pyredis_cluster.node.execution.acl.file import read_lines
 
 from ..errors import NodeRefused, OperatorError
 from .connections import AdminConnection
@@ -44,11 +45,9 @@ def read_login(connection: AdminConnection) -> Login | None:
 def read_users(content: bytes) -> dict[str, list[bytes]]:
     """Parse an ACL file into rules by user name, or raise OperatorError with the line number."""
     users: dict[str, list[bytes]] = {}
-    for number, line in enumerate(content.splitlines(), 1):
+    for number, line in read_lines(content):
         words = line.split()
-        if not words:
-            continue
-        if words[0] != b"user" or len(words) < 2:
+        if len(words) < 2 or words[0] != b"user":
             raise OperatorError(f"line {number}: expected `user NAME RULE ...`")
         name = words[1].decode("utf-8", "surrogateescape")
         if name in users:

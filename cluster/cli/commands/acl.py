@@ -1,12 +1,12 @@
 """The `acl apply` and `acl check` commands."""
 
 import os
-import re
 import sys
 from typing import IO
 
 import click
 from pyredis_cluster.node.cluster.catalog.model import USERS
+from pyredis_cluster.node.execution.acl.file import read_lines
 from rich.text import Text
 
 from ..._util.terminal import counted
@@ -36,14 +36,15 @@ def acl() -> None:
 def apply(operator: Operator, target: Target, file: IO[bytes], allowed: frozenset[Risk], **login: str | None) -> None:
     """Apply the ACL file FILE to all nodes, including those that are down or join later.
 
-    Each line has the form `user NAME RULE ...`. Users that are not in the file are deleted, except the default user.
+    Each line is `user NAME RULE ...`, or a `# comment`. Users that are not in the file are deleted, except the default user.
     Use `-` to read from standard input.
     """
-    if not (content := file.read()).strip():
+    if not (lines := dict(read_lines(file.read()))):
         raise click.ClickException("the file is empty. To delete all other users, list only the default user.")
-    if re.search(rb"^user  (on|off) ", content, re.MULTILINE):  # As ACL LIST writes it.
+    if any(line.startswith((b"user  on ", b"user  off ")) for line in lines.values()):  # As ACL LIST writes it.
         raise click.ClickException("the file has a user with an empty name: give it a name, or remove its line")
-    text = b"\n".join(b" ".join(line.split()) for line in content.splitlines())
+    # Comments become blank lines, so that errors have the file's line numbers.
+    text = b"\n".join(b" ".join(lines.get(number, b"").split()) for number in range(1, max(lines) + 1))
     settings = {name: value for name, value in login.items() if value is not None}
     change_values(operator, target, {USERS: os.fsdecode(text), **settings}, allowed)
 

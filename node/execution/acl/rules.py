@@ -12,6 +12,7 @@ from ...protocol.arguments.glob import matches, matches_all_with_prefix
 from ...protocol.quoting import quote, quote_if_needed, split_args
 from ..command import WRITING_KEY_FLAGS, Command, CommandTable, KeyAccess
 from ..interfaces import Denial, Reason
+from .absent_commands import is_absent
 from .categories import all_categories, find_category
 from .database_rules import databases_used, parse_databases
 
@@ -195,7 +196,7 @@ class Selector:
 
     def _apply_category_rule(self, rule: bytes) -> None:
         category = rule[2:].decode("utf-8", "replace")
-        if category not in all_categories():
+        if category not in all_categories() and not is_absent(rule[1:], self._commands):
             raise UnknownCommandError
         commands = find_category(self._commands, category)
         self.allowed = self.allowed | commands if rule[:1] == b"+" else self.allowed - commands
@@ -208,6 +209,8 @@ class Selector:
         command = find(rule[1:])
         if command is not None:
             self._set_allowed(command, rule[:1] == b"+")
+        elif is_absent(rule[1:], self._commands):
+            _check_blanks(rule)
         elif rule[:1] == b"-" or not bar or (parent := find(name)) is None or parent.subcommands:
             raise UnknownCommandError
         elif parent.parent is not None:

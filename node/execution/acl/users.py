@@ -20,6 +20,7 @@ from ..command import Command, CommandTable
 from ..interfaces import Reason
 from ..secrets import REDACTED, redact
 from .categories import acl_categories
+from .file import read_lines
 from .log import AclLog
 from .login_throttle import LoginThrottle
 from .rules import RuleError, UnknownCommandError, has_blanks, merge_selector_args
@@ -260,9 +261,8 @@ class Users:
         """Return the users of an ACL file, or raise CommandError. Unchanged ones may be the live objects."""
         found: dict[bytes, User] = {}
         errors = ""
-        for number, line in enumerate(content.split(b"\n"), 1):
-            if line.strip(b" \t\r\n"):
-                errors += self._read_line(line.strip(b" \t\r\n"), f"{source}:{number}", number, found)
+        for number, line in read_lines(content):
+            errors += self._read_line(line, f"{source}:{number}", number, found)
         if errors:
             end = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
             raise CommandError(errors + end)
