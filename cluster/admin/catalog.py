@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from itertools import chain
 from typing import Any, NamedTuple
 
 from pyredis_cluster.node.cluster.catalog.model import REPLY_TIMEOUT_MS, USERS
 
 from ..errors import NodeRefused, NodeUnreachable, OperatorError
+from .acl import find_password
 from .connections import AdminConnection, in_parallel
 from .losses import Loss, Risk
 from .topology import Member
@@ -54,8 +56,21 @@ def read_catalog(members: Iterable[Member]) -> dict[str, str]:
 
 
 def set_entries(members: Iterable[Member], values: Mapping[str, str]) -> int:
-    """Set all of the values or none, as `change_catalog` does."""
-    return change_catalog(members, "SET", chain.from_iterable(values.items()))
+    """Set all of the values or none, as `change_catalog` does. The members' connections follow a new password."""
+    members = [*members]
+    version = change_catalog(members, "SET", chain.from_iterable(values.items()))
+    if values.keys() & LOGIN_ENTRIES:
+        in_parallel(lambda member: _follow_password(member.connection, values), members)
+    return version
+
+
+def _follow_password(connection: AdminConnection, values: Mapping[str, str]) -> None:
+    """Let a connection use its user's new password, if the node has closed it because of the change."""
+    try:
+        connection.pipeline([("PING",)])
+    except OperatorError:
+        if (password := find_password(values, connection.access.username)) is not None:
+            connection.access = replace(connection.access, password=password or None)
 
 
 def encode_allowed(allowed: Collection[Risk]) -> dict[str, str]:

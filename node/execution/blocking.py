@@ -20,6 +20,7 @@ from .admission import Admission
 from .client import (
     CLIENT_ASKING,
     CLIENT_BLOCKED,
+    CLIENT_CLOSING,
     CLIENT_FORWARDING,
     CLIENT_REPLICA,
     CLIENT_TRUSTED,
@@ -231,7 +232,9 @@ class Blocking:
             return
         client.flags &= ~CLIENT_ASKING
         client.out += client.answer(self._dispatcher.filter_reply(client, args, reply))
-        if self._serving:
+        if client.flags & CLIENT_CLOSING and client.connection is not None:
+            client.connection.finish(client.close_reason)  # The command has deleted its own user, for example.
+        elif self._serving:
             self._served.append(client)
         else:
             client.resume()

@@ -15,7 +15,16 @@ if TYPE_CHECKING:
     from .command import Command
     from .connection import Connection
     from .context import NodeContext
-    from .interfaces import Executor, GatewayBackend, GatewayFrontend, Principal, ReplicaFeed, RunningScript
+    from .interfaces import (
+        Executor,
+        GatewayBackend,
+        GatewayFrontend,
+        Principal,
+        Proof,
+        ReplicaFeed,
+        RunningScript,
+        TrackingTable,
+    )
 
 CLIENT_AUTH = 1
 CLIENT_MULTI = 2
@@ -132,13 +141,12 @@ class BlockedState:
 class TrackingState:
     """One client's CLIENT TRACKING options."""
 
-    __slots__ = ("as_tuple", "client", "flush", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
-                 "redirect_broken", "redirect_id")  # fmt: skip
+    __slots__ = ("as_tuple", "client", "is_broadcast", "no_loop", "opt_in", "opt_out", "prefixes",
+                 "redirect_broken", "redirect_id", "table")  # fmt: skip
 
-    def __init__(self, client: Client, flush: Callable[[], None]) -> None:
+    def __init__(self, client: Client, table: TrackingTable) -> None:
         self.client = client
-        self.flush = flush
-        """Sends the queued invalidations. Called before the client's permissions change, which would hide some."""
+        self.table = table
         self.redirect_id = 0
         """The ID of the client that receives the invalidations, or 0 for this client."""
         self.redirect_broken = False
@@ -196,6 +204,7 @@ class Client:
         "last_interaction_ms",
         "lib_name",
         "lib_version",
+        "login",
         "module_calls",
         "name",
         "net_input_bytes",
@@ -235,6 +244,8 @@ class Client:
         self.out = bytearray()
         self.flags = 0
         self.authenticated = True
+        self.login: Proof | None = None
+        """None for a client that has not logged in, and for the node's internal clients."""
         self.is_stranger = False
         """Whether the client has never logged in, which limits its buffers. RESET does not make it a stranger again."""
         self.user = user
@@ -392,9 +403,17 @@ class Client:
         """Switch users, with effect from the next command of the current batch."""
         if user is not self.user:
             if self.tracking is not None:
-                self.tracking.flush()
+                self.prepare_tracking_for(user)
             self.user = user
             self.flags &= ~CLIENT_NO_LISTENERS
+
+    def prepare_tracking_for(self, rules: Principal) -> None:
+        """Update the client's cache before its permissions become those of `rules`."""
+        if self.tracking is not None:
+            table = self.tracking.table
+            table.send_broadcasts()  # The new permissions could hide some of them.
+            if self.tracking is not None and not rules.includes(self.user):
+                table.restart(self)
 
     def end_transaction(self) -> None:
         """Discard the transaction and all watched keys."""

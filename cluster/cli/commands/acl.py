@@ -36,8 +36,8 @@ def acl() -> None:
 def apply(operator: Operator, target: Target, file: IO[bytes], allowed: frozenset[Risk], **login: str | None) -> None:
     """Apply the ACL file FILE to all nodes, including those that are down or join later.
 
-    Each line is `user NAME RULE ...`, or a `# comment`. Users that are not in the file are deleted, except the default user.
-    Use `-` to read from standard input.
+    Each line is `user NAME RULE ...`, or a `# comment`. Users that are not in the file are deleted, except the default
+    user. Use `-` to read from standard input.
     """
     if not (lines := dict(read_lines(file.read()))):
         raise click.ClickException("the file is empty. To delete all other users, list only the default user.")

@@ -13,7 +13,7 @@ from pyredis_cluster.node.execution.memory.eviction_hold import LIMIT_SETTINGS
 from ..._util import interrupts
 from ..._util.terminal import counted
 from ...admin.acl import apply_users, find_password, read_users
-from ...admin.catalog import encode_allowed, list_revocation_losses, read_status, set_entries
+from ...admin.catalog import LOGIN_ENTRIES, encode_allowed, list_revocation_losses, read_status, set_entries
 from ...admin.durability import wait_for_aof
 from ...admin.evictions import hold_eviction, list_setting_losses
 from ...admin.losses import Risk, require_allowed
@@ -148,7 +148,13 @@ def _change_standalone(target: Target, server: Member, values: Mapping[str, str]
 
 def _report_change(operator: Operator, topology: Topology, version: int, names: Sequence[str], verb: str) -> None:
     def confirm(member: Member) -> None:
-        if version and (problems := read_status(member.connection).list_problems(version)):
+        try:
+            problems = read_status(member.connection).list_problems(version) if version else []
+        except NodeRefused as error:
+            if error.message.startswith(("WRONGPASS", "NOAUTH")) and not set(names).isdisjoint(LOGIN_ENTRIES):
+                return  # The node has replaced our own password with one of which we know only the hash.
+            raise
+        if problems:
             raise OperatorError(f"{member.address} {', and '.join(problems)}")
         if "appendonly" in names:
             wait_for_aof(member.connection)

@@ -217,7 +217,7 @@ class LocalCatalog:
 
     # Proposing
 
-    async def change(self, summary: str, plan: Plan, queue: trio.Lock) -> int:
+    async def change(self, change_id: int, summary: str, plan: Plan, queue: trio.Lock) -> int:
         """Make a change, and return its version once a majority has applied and saved it. The queues take turns.
 
         Raises:
@@ -225,7 +225,7 @@ class LocalCatalog:
         """
         if self.is_frozen:
             raise CommandError(f"This node {FROZEN}. Nothing was changed")
-        change_id, started_ms, version = 1 + self._core.rng.getrandbits(60), self._driver.now_ms(), 0
+        started_ms, version = self._driver.now_ms(), 0
 
         def propose() -> None:
             nonlocal version

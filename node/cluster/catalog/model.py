@@ -100,6 +100,11 @@ class Catalog(NamedTuple):
             if len(pack(entries)) > SIZE_MAX_BYTES:
                 raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes of {part}")
 
+    def find_change_id(self, version: int) -> int | None:
+        """Return the ID of the change that made a version, if the history still has it."""
+        age = self.stamp.version - version
+        return [*self.history][-1 - age] if age < len(self.history) else None
+
     def version_of(self, *key: object) -> int:
         """Return the version that wrote an entry, or 0 if there is none."""
         return self.entries[key].version if key in self.entries else 0

@@ -88,10 +88,10 @@ def _find_permissions(values: Writes) -> dict[bytes, bytes]:
 
 def _is_wider(users: Users, new_rules: bytes, old_rules: bytes) -> bool:
     try:
-        new, old = (users.parse(b"user any " + rules, "catalog")[b"any"].selectors for rules in (new_rules, old_rules))
+        new, old = (users.parse(b"user any " + rules, "catalog")[b"any"] for rules in (new_rules, old_rules))
     except CommandError:  # The old rules name a missing module.
         return True
-    return not all(any(each.includes(selector) for each in old) for selector in new)
+    return not old.includes(new)
 
 
 def _digest(name: bytes, proof: bytes) -> bytes:

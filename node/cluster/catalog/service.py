@@ -53,8 +53,10 @@ class _Queue:
 @dataclass(eq=False)
 class _Request:
     queue: _Queue
+    change_id: int
     summary: str
     plan: Plan
+    caller: Client | None
     result: int | CommandError = 0
     ended: trio.Event = field(default_factory=trio.Event)
 
@@ -137,18 +139,20 @@ class CatalogService:
                 "Too many changes of the catalog are in progress. Nothing was changed. Try again later", "TRYAGAIN"
             )
         user = caller.user
-        rights = user.permissions_id, user.credentials_digest()
+        permissions_id, login = user.permissions_id, caller.login
 
         def plan_if_allowed(catalog: Catalog) -> Writes:
-            if rights != (user.permissions_id, user.credentials_digest()):  # This node may have been behind.
+            # This node may have been behind.
+            if permissions_id is not user.permissions_id or (login is not None and not login.is_valid):
                 raise CommandError("The user's permissions have changed. Nothing was changed", "NOPERM")
             return plan(catalog)
 
-        request = self._submit(queue, f"User {as_text(user.name)} at {as_text(caller.peer)} {action}", plan_if_allowed)
-        return partial(self._wait, caller, request)
+        summary = f"User {as_text(user.name)} at {as_text(caller.peer)} {action}"
+        return partial(self._wait, caller, self._submit(queue, summary, plan_if_allowed, caller=caller))
 
-    def _submit(self, queue: _Queue, summary: str, plan: Plan) -> _Request:
-        request = _Request(queue, summary[:SUMMARY_MAX].encode("unicode_escape").decode(), plan)
+    def _submit(self, queue: _Queue, summary: str, plan: Plan, *, caller: Client | None = None) -> _Request:
+        change_id = 1 + self._driver.core.rng.getrandbits(60)
+        request = _Request(queue, change_id, summary[:SUMMARY_MAX].encode("unicode_escape").decode(), plan, caller)
         queue.pending.add(request)
         self._requests.send_nowait(request)
         return request
@@ -161,7 +165,9 @@ class CatalogService:
 
     async def _carry_out(self, request: _Request) -> None:
         try:
-            request.result = await self._local.change(request.summary, request.plan, request.queue.turn)
+            request.result = await self._local.change(
+                request.change_id, request.summary, request.plan, request.queue.turn
+            )
         except CommandError as error:
             request.result = error.with_traceback(None)  # No reference cycle
         finally:
@@ -207,7 +213,8 @@ class CatalogService:
             self._reactor.batch(self._apply)
 
     def _apply(self) -> None:
-        self.users.apply(self.catalog, was_away=self._driver.core.health.is_catching_up)
+        callers = {each.change_id: each.caller for each in self._admin_queue.pending}
+        self.users.apply(self.catalog, callers)
         self._apply_settings()
         self._allow_eviction()
         self.on_time_slice()
@@ -248,7 +255,7 @@ class CatalogService:
     def _drop(self) -> None:
         context = self._context
         self._local.hold(Holding())
-        self.users.apply(self.catalog, was_away=False)
+        self.users.apply(self.catalog, {})
         self._apply_settings()
         for database in context.keyspace.databases:
             if database.metadata.version:

@@ -11,6 +11,7 @@ from ...config.config import Config, ConfigFileError
 from ...config.kinds import Flags
 from ...execution.acl.user import User
 from ...execution.acl.users import DEFAULT_USER, Users, node_credentials
+from ...execution.client import Client
 from ...protocol.errors import CommandError, as_text
 from .model import SETTING, USERS, Catalog, Entry, Key, Writes
 
@@ -122,9 +123,10 @@ class SharedUsers:
         self._config = config
         self._users = users
         self._applied: dict[Key, Entry | None] = {}
-        self.apply(catalog, was_away=False)
+        self.apply(catalog, {})
 
-    def apply(self, catalog: Catalog, *, was_away: bool) -> None:
+    def apply(self, catalog: Catalog, callers: Mapping[int, Client | None]) -> None:
+        """Put a version into effect. `callers` has the clients that wait for a change on this node, by its ID."""
         if self._config.cluster_ignore_catalog_users:
             self.errors = {"users": "cluster-ignore-catalog-users is set"}
             return
@@ -133,15 +135,13 @@ class SharedUsers:
         self._applied = entries
         if not (password or users):
             return
-        # 1. A password is replaced while this node is cut off. 2. A client logs in here with the old one, and stays.
-        before = {user: user.credentials_digest() for user in self._users if was_away}
-        if password:
-            self._config.requirepass = as_text(password.value)
-            self._users.set_default_password()
-        if users:
-            self._replace_users(users.value)
-        outdated = {user for user, digest in before.items() if user.credentials_digest() != digest}
-        self._users.log_out(outdated | {user for user in self._users if not user.enabled})
+        change_id = catalog.find_change_id(max(entry.version for entry in (password, users) if entry))
+        with self._users.changed_by(callers.get(change_id or 0)):
+            if users:
+                self._replace_users(users.value)
+            if password:
+                self._config.requirepass = as_text(password.value)
+                self._users.set_default_password()
 
     def retry(self) -> None:
         """Try the disabled users again, because a module has been loaded."""

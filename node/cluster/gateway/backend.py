@@ -30,6 +30,7 @@ from ...execution.client_info import check_client_name
 from ...execution.command import NO_MULTI, Command
 from ...execution.connection import Connection
 from ...execution.dispatch.dispatcher import SUBSCRIPTION_COMMANDS, Dispatcher
+from ...execution.interfaces import Proof
 from ...execution.pausing import PausePurpose
 from ...execution.pubsub.channels import PubSub
 from ...host.system import HOST
@@ -53,7 +54,7 @@ _RULES_DIFFER: Final = RedirectError("The user's permissions differ between node
 
 
 class Backend:
-    """Runs the batches of one upstream connection. `is_trusted` means that the gateway logged in as a node."""
+    """Runs the batches of one upstream connection. `voucher` is the gateway's login, if it logged in as a node."""
 
     def __init__(
         self,
@@ -63,7 +64,7 @@ class Backend:
         users: Users,
         pubsub: PubSub,
         *,
-        is_trusted: bool,
+        voucher: Proof | None,
     ) -> None:
         self.boundary = HOST.random_bytes(BOUNDARY_BYTES)
         self._connection = connection
@@ -74,7 +75,7 @@ class Backend:
         self._cluster = cluster
         self._users = users
         self._pubsub = pubsub
-        self._is_trusted = is_trusted
+        self._voucher = voucher
         self._done = encode_frame(self.boundary, Frame.DONE)
         self._lost_slots = slot_set.mask_of(self._cluster.core.slot_map.migrating)
         # The rest describes the current batch. All sets of slots are bitmaps.
@@ -84,6 +85,10 @@ class Backend:
         self._is_dry_run = self._rules_differ = False
         self._rejection: Rejection | None = None
         self._skipped = 0
+
+    @property
+    def _is_trusted(self) -> bool:
+        return self._voucher is not None and self._voucher.is_valid
 
     def run(self, client: Client, commands: list[Args]) -> int:
         """Run commands until the client blocks, closes or has much output, and return how many were consumed."""
@@ -235,12 +240,12 @@ class Backend:
 
     def _log_in(self, name: bytes, password: bytes, digest: bytes) -> None:
         client = self._client
-        if identity.needs_password(self._users, client, name, digest, is_trusted=self._is_trusted) and login_delay_ms(
+        if identity.needs_password(self._users, name, digest, self._voucher) and login_delay_ms(
             self._users, client, name
         ):
             raise CommandError("Too many failed logins, try again later")
         client.command = self._context.table.original[b"auth"]
-        identity.log_in(self._users, client, name, password, digest, is_trusted=self._is_trusted)
+        identity.switch_to(self._users, client, name, password, digest, voucher=self._voucher)
 
     # Routing
 

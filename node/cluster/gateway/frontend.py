@@ -57,9 +57,10 @@ class Frontend:
         self._size_error: CommandError | None = None
         """Set once those replies are too large. The rest is discarded, which keeps the upstream connections usable."""
 
-    @property
-    def is_broadcasting(self) -> bool:
-        return self.session.is_broadcasting
+    def is_running_through(self, client: Client) -> bool:
+        """Return whether another client of this node is the upstream connection that runs this client's command."""
+        upstream = self._upstreams.get(self._topology.own_id)
+        return upstream is not None and upstream.remote_id == client.id
 
     # Running the session
 

@@ -35,6 +35,10 @@ class ClusterTopology:
         self._core = core
         self._config = config
 
+    @property
+    def own_id(self) -> str:
+        return self._core.myself.id
+
     def owner(self, slot: int) -> str:
         owner = self._core.slot_map.owners[slot]
         return "" if owner is None else owner.record.id

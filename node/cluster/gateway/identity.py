@@ -1,16 +1,18 @@
 """How a gateway's connection to a node becomes the client's own user.
 
-The gateway presents the client's password. That is not enough for a client that logged in by certificate, or whose
-password has changed since. A gateway that has logged in as a node may therefore vouch for the client instead, provided
-that the user has the same credentials on both nodes.
+The gateway presents the client's password. That is not enough for a client that logged in by certificate, or that has
+changed its own password. A gateway that has logged in as a node may therefore vouch for the client instead, provided
+that the user has the same credentials on both nodes. Such a login ends with the gateway's own.
 """
 
 import hmac
 
 from ...execution.acl.auth import authenticate
-from ...execution.acl.users import Users, node_credentials, set_authenticated
+from ...execution.acl.login import Login, log_in
+from ...execution.acl.users import Users, node_credentials
 from ...execution.client import Client
 from ...execution.client_info import is_valid_attribute
+from ...execution.interfaces import Proof
 from ...protocol.errors import CommandError
 
 
@@ -31,26 +33,30 @@ def require_node(client: Client) -> None:
         raise CommandError("Only other nodes may run this command", "NOPERM")
 
 
-def needs_password(users: Users, client: Client, name: bytes, digest: bytes, *, is_trusted: bool) -> bool:
-    """Return whether `log_in` will check the password, so that the limit on failed logins applies."""
+def needs_password(users: Users, name: bytes, digest: bytes, voucher: Proof | None) -> bool:
+    """Return whether `switch_to` insists on the password, so that the limit on failed logins applies."""
     user = users.get(name)
     if user is None:
         return True
+    is_trusted = voucher is not None and voucher.is_valid
     return user.needs_password and not (is_trusted and hmac.compare_digest(digest, user.credentials_digest()))
 
 
-def log_in(users: Users, client: Client, name: bytes, password: bytes, digest: bytes, *, is_trusted: bool) -> None:
-    """Switch a gateway's connection to the user `name`.
+def switch_to(
+    users: Users, client: Client, name: bytes, password: bytes, digest: bytes, *, voucher: Proof | None
+) -> None:
+    """Switch a gateway's connection to the user `name`. `voucher` is the gateway's own login, if `can_vouch` holds.
 
     Raises:
         CommandError: WRONGPASS, if the password is wrong and the gateway cannot vouch for the client.
     """
     user = users.get(name)
-    if user is None or needs_password(users, client, name, digest, is_trusted=is_trusted):
+    if user is None or needs_password(users, name, digest, voucher):
         authenticate(users, client, [b"AUTH"], name, password)
+    elif user.accepts(password):
+        log_in(client, Login.with_password(user, password))
     else:
-        client.switch_user(user)
-        set_authenticated(client, True)
+        log_in(client, Login(user, None, voucher))
 
 
 def proxied_address(client: Client, claimed: bytes) -> bytes:

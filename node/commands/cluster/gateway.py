@@ -26,25 +26,25 @@ def cluster_gateway(server: DataNode, client: Client, args: list[bytes]) -> byte
     is_new = not (client.subscriptions or client.tracking or client.watch or client.db.index)
     if connection is None or gateway is None or connection.dispatcher is not server.dispatcher or not is_new:
         raise CommandError("CLUSTER GATEWAY requires a new connection to a data port")
-    is_trusted = identity.can_vouch(client)
+    voucher = client.login if identity.can_vouch(client) else None
     address = identity.proxied_address(client, args[3])
     match [args[2].upper(), *args[4:]]:
         case [b"UPSTREAM", name, password, digest, node_id]:
             require_recipient(server, node_id)
-            if identity.needs_password(
-                server.users, client, name, digest, is_trusted=is_trusted
-            ) and block_if_throttled(server.users, client, args, name):
+            if identity.needs_password(server.users, name, digest, voucher) and block_if_throttled(
+                server.users, client, args, name
+            ):
                 return NO_REPLY
-            identity.log_in(server.users, client, name, password, digest, is_trusted=is_trusted)
+            identity.switch_to(server.users, client, name, password, digest, voucher=voucher)
             connection.dispatcher = client.backend = backend = Backend(
-                server.dispatcher, connection, server.cluster, server.users, server.pubsub, is_trusted=is_trusted
+                server.dispatcher, connection, server.cluster, server.users, server.pubsub, voucher=voucher
             )
             reply = simple(b"%d %b" % (client.id, backend.boundary.hex().encode()))
         case [b"RELAY", *certificate_names]:
-            if certificate_names and not is_trusted:
+            if certificate_names and voucher is None:
                 raise CommandError("The gateway must log in as masteruser to pass on certificate logins", "NOPERM")
             start_session(server.users, client)
-            log_in_by_certificate(server.users, client, certificate_names)
+            log_in_by_certificate(server.users, client, certificate_names, voucher=voucher)
             gateway.attach(connection)
             reply = simple(b"OK %016x" % server.cluster.core.view.find_cluster_id())
         case _:

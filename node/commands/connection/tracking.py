@@ -62,7 +62,7 @@ def client_tracking(server: Server, client: Client, args: list[bytes]) -> bytes:
     if mode != b"on":
         raise SyntaxError_
     _check_options(options, client.tracking)
-    tracked = TrackingState(client, server.tracking.send_broadcasts)
+    tracked = TrackingState(client, server.tracking)
     tracked.redirect_id = options.redirects[0] if options.redirects else 0
     tracked.is_broadcast, tracked.no_loop = options.is_broadcast, options.no_loop
     tracked.opt_in, tracked.opt_out = options.opt_in, options.opt_out

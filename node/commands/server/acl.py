@@ -41,7 +41,8 @@ def acl_setuser(users: Users, client: Client, args: list[bytes]) -> bytes:
     Creates and modifies an ACL user and its rules.
     Complexity: O(N). Where N is the number of rules provided.
     """
-    users.set(args[2], args[3:])
+    with users.changed_by(client):
+        users.set(args[2], args[3:])
     return OK
 
 
@@ -53,7 +54,8 @@ def acl_deluser(users: Users, client: Client, args: list[bytes]) -> bytes:
     Deletes ACL users, and terminates their connections.
     Complexity: O(1) amortized time considering the typical user.
     """
-    return integer(users.delete(args[2:]))
+    with users.changed_by(client):
+        return integer(users.delete(args[2:]))
 
 
 def _selector_fields(selector: Selector) -> list[bytes]:
@@ -123,7 +125,8 @@ def acl_load(users: Users, client: Client, args: list[bytes]) -> bytes:
     Reloads the rules from the configured ACL file.
     Complexity: O(N). Where N is the number of configured users.
     """
-    _require_acl_file(users, client).load()
+    with users.changed_by(client):
+        _require_acl_file(users, client).load()
     return OK
 
 

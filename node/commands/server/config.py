@@ -43,11 +43,12 @@ def config_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: O(N) where N is the number of parameters
     """
     config = client.config
-    config.set_pairs(
-        [as_text(arg) for arg in args[2:]],
-        protected=is_allowed(client, config.enable_protected_configs),
-        loading=server.state.is_loading or server.replication.async_loading,
-    )
+    with server.users.changed_by(client):
+        config.set_pairs(
+            [as_text(arg) for arg in args[2:]],
+            protected=is_allowed(client, config.enable_protected_configs),
+            loading=server.state.is_loading or server.replication.async_loading,
+        )
     if any(as_text(name).lower() in LIMIT_SETTINGS for name in args[2::2]):
         server.eviction.hold.end()
     return OK

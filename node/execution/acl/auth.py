@@ -12,7 +12,8 @@ from ..client import Client
 from ..client_info import host_of, ip_address_of
 from ..interfaces import Reason
 from ..secrets import REDACTED
-from .users import Users, set_authenticated
+from .login import Login, log_in, log_out
+from .users import Users
 
 log = logging.getLogger("pyredis")
 
@@ -63,8 +64,7 @@ def authenticate(users: Users, client: Client, args: list[bytes], name: bytes, p
             log.warning("Too many logins from %s have failed: delaying further attempts", as_text(host_of(client)))
         raise CommandError(WRONG_PASSWORD, "WRONGPASS")
     users.login_throttle.record_success(address, name)
-    client.switch_user(user)
-    set_authenticated(client, True)
+    log_in(client, Login.with_password(user, password))
     if client.frontend is not None:
         client.frontend.on_login(password)
 
@@ -77,6 +77,8 @@ def start_session(users: Users, client: Client) -> None:
 
 def reset_to_default_user(users: Users, client: Client) -> None:
     """Make a client the default user, unauthenticated if that user needs a password."""
-    default = users.default
-    client.switch_user(default)
-    set_authenticated(client, not default.needs_password)
+    if users.default.needs_password:
+        client.switch_user(users.default)
+        log_out(client)
+    else:
+        log_in(client, users.anonymous)

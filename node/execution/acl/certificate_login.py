@@ -6,8 +6,9 @@ import ssl
 from ...host.logging import user_data
 from ...networking.certificates import names_in
 from ..client import Client
-from ..interfaces import Reason
-from .users import Users, set_authenticated
+from ..interfaces import Proof, Reason
+from .login import Login, log_in
+from .users import Users
 
 log = logging.getLogger("pyredis")
 
@@ -23,15 +24,17 @@ def certificate_names(field: str, session: ssl.SSLObject) -> list[bytes]:
     return (names_in(certificate, field) or [b""]) if certificate else []
 
 
-def log_in_by_certificate(users: Users, client: Client, names: list[bytes]) -> None:
-    """Log the client in as the first enabled user among `names`. Without one, it stays the default user."""
+def log_in_by_certificate(users: Users, client: Client, names: list[bytes], *, voucher: Proof | None = None) -> None:
+    """Log the client in as the first enabled user among `names`. Without one, it stays the default user.
+
+    `voucher` is the login of the gateway that has seen the certificate, if this node has not.
+    """
     if not names:
         return
     for name in names:
         user = users.get(name)
         if name and user is not None and user.enabled:
-            client.switch_user(user)
-            set_authenticated(client, True)
+            log_in(client, Login(user, None, voucher))
             log.debug(
                 "TLS: client %d logged in as %s by certificate", client.id, user_data(name.decode(errors="replace"))
             )

@@ -183,6 +183,10 @@ class User:
             if each.denial(command, args, (), database) is None
         )
 
+    def includes(self, other: User) -> bool:
+        """Return whether the user surely has all the permissions of `other`."""
+        return all(any(own.includes(each) for own in self.selectors) for each in other.selectors)
+
     def can_read(self, key: bytes, database: int) -> bool:
         """Return whether one selector allows both the database and reading the key, whatever its commands."""
         return any(

@@ -1,12 +1,14 @@
 """The server's ACL users, from redis.conf, the ACL file and ACL SETUSER.
 
-The default user always exists and is the same object for the server's lifetime. Changes are atomic.
+The default user always exists and is the same object for the server's lifetime. Changes are atomic, and close the
+connections whose login would no longer succeed.
 """
 
 import ipaddress
 import logging
 import os
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import PurePath
 
 from ...config.config import Config, ConfigFileError
@@ -15,13 +17,14 @@ from ...host.files import write_atomically
 from ...host.logging import user_data
 from ...host.system import HOST
 from ...protocol.errors import CommandError, as_text
-from ..client import CLIENT_AUTH, CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRACKING, Client
+from ..client import CLIENT_CLOSING, CLIENT_MONITOR, CLIENT_REPLICA, CLIENT_TRACKING, Client
 from ..command import Command, CommandTable
 from ..interfaces import Reason
 from ..secrets import REDACTED, redact
 from .categories import acl_categories
 from .file import read_lines
 from .log import AclLog
+from .login import Login, log_in, log_out
 from .login_throttle import LoginThrottle
 from .rules import RuleError, UnknownCommandError, has_blanks, merge_selector_args
 from .user import User
@@ -63,6 +66,9 @@ class Users:
         self.default = self._create_unrestricted(DEFAULT_USER)
         self.superuser = self._create_unrestricted(b"(superuser)")
         """The user that replicated and replayed commands run as. Clients cannot log in as it."""
+        self.anonymous = Login(self.default, ())
+        """The login of a client that has sent no password."""
+        self._caller: Client | None = None
         self._by_name = {DEFAULT_USER: self.default}
         self.set_default_password()
         self._config.on_change("requirepass", self.set_default_password)
@@ -92,8 +98,21 @@ class Users:
         user.update()
         return user
 
+    @contextmanager
+    def changed_by(self, caller: Client | None) -> Iterator[None]:
+        """Keep the caller logged in through the enclosed changes, unless they delete its user."""
+        self._caller = caller
+        try:
+            yield
+        finally:
+            self._caller = None
+
     def set(self, name: bytes, words: list[bytes]) -> None:
         """Create or modify a user (ACL SETUSER). On CommandError, nothing is changed."""
+        self.commit([self.copy_with_rules(name, words)])
+
+    def copy_with_rules(self, name: bytes, words: list[bytes]) -> User:
+        """Return a user as `set` would leave it, or raise CommandError."""
         if has_blanks(name):
             raise CommandError("Usernames can't contain spaces or null characters")
         user = self._by_name.get(name)
@@ -108,32 +127,40 @@ class Users:
             except RuleError as error:
                 raise CommandError(f"Error in ACL SETUSER modifier '{_redact(rule)}': {error}") from None
         changed.update()
-        self._store(changed)
+        return changed
 
-    def _store(self, changed: User) -> None:
-        """Add a user, or give its rules to the existing one, whose clients stay logged in."""
-        user = self._by_name.setdefault(changed.name, changed)
-        if user is not changed:
-            for client in [*self._clients.values()]:
-                if client.user is user and client.tracking is not None:
-                    client.tracking.flush()
-            user.adopt_rules(changed)
-            self._close_forbidden_feeds(user)
-        if user is self.default and not user.needs_password:
+    def commit(self, changed: Iterable[User], deleted: Iterable[bytes] = ()) -> None:
+        """Add or update some users and delete others, in one step. O(users + clients)."""
+        # The rest of a deleted user's transaction has no permissions, not those of the default user.
+        updates = {self._by_name.pop(name): self._create_user(name) for name in deleted}
+        updates |= {user: each for each in changed if (user := self._by_name.setdefault(each.name, each)) is not each}
+        for client in [each for each in self._clients.values() if each.tracking is not None]:
+            if rules := updates.get(client.user):
+                client.prepare_tracking_for(rules)
+        for user, rules in updates.items():
+            user.adopt_rules(rules)
+        if self.default in updates and not self.default.needs_password:
             self._config.requirepass = ""  # CONFIG REWRITE must not write a file that contradicts itself.
-            self._authenticate_all_if_nopass()
+        for client in [*self._clients.values()] if updates else ():
+            self._review_login(client)
+            if client.login is not None and (user := self.get(client.user.name)) in updates:
+                self._close_forbidden_feeds(client, user)
 
     def _create_user(self, name: bytes) -> User:
         return User(name, self._table, all_channels=self._all_channels)
 
     def delete(self, names: Iterable[bytes]) -> int:
         """Delete users, disconnect their clients and return how many existed. The default user is an error."""
-        names = [*names]
-        if DEFAULT_USER in names:
+        deleted = self.select_deletable(names)
+        self.commit((), deleted)
+        return len(deleted)
+
+    def select_deletable(self, names: Iterable[bytes]) -> list[bytes]:
+        """Return the names that `delete` would delete, or raise its error."""
+        found = [name for name in dict.fromkeys(names) if name in self._by_name]
+        if DEFAULT_USER in found:
             raise CommandError("The 'default' user cannot be removed")
-        removed = [self._by_name.pop(name) for name in dict.fromkeys(names) if name in self._by_name]
-        self._close_clients(removed)
-        return len(removed)
+        return found
 
     def reapply_rules(self) -> None:
         """Update all permissions after commands have been added or removed."""
@@ -155,8 +182,7 @@ class Users:
     def set_default_password(self) -> None:
         """Apply `requirepass` to the default user. Later ACL rules can override it."""
         password = self._config.requirepass.encode("utf-8", "surrogateescape")
-        self.default.adopt_rules(self.default.with_password(password))
-        self._authenticate_all_if_nopass()
+        self.commit([self.default.with_password(password)])
 
     # -- Clients
 
@@ -164,38 +190,44 @@ class Users:
         """Return whether protected mode allows connections from this address."""
         return not (self._config.protected_mode and self.default.nopass) or ipaddress.ip_address(host).is_loopback
 
-    def _authenticate_all_if_nopass(self) -> None:
-        """Mark all clients as authenticated if the default user needs no password."""
-        if not self.default.needs_password:
-            for client in self._clients.values():
-                set_authenticated(client, True)
+    def _review_login(self, client: Client) -> None:
+        if client.login is None:
+            is_waiting = client.user is self.default and not client.authenticated and not client.flags & CLIENT_CLOSING
+            if is_waiting and self.anonymous.is_valid:
+                log_in(client, self.anonymous)
+        elif not client.login.is_valid:
+            user = self.get(client.user.name)
+            if user is client.user and self._is_caller(client):
+                # It now depends on the passwords that it has left in place, so that replacing those closes it too.
+                log_in(client, Login(user, (*user.passwords,)))
+            else:
+                log_out(client)
+                self._disconnect(client, "login revoked" if user is client.user else "user deleted")
 
-    def _close_clients(self, removed: list[User]) -> None:
-        for user in removed:  # The rest of a running transaction has no permissions, not those of the default user.
-            user.adopt_rules(self._create_user(user.name))
-        for client in [*self._clients.values()]:
-            if client.user in removed:
-                set_authenticated(client, False)
-                _disconnect(client, "user deleted")
+    def _is_caller(self, client: Client) -> bool:
+        caller, frontend = self._caller, client.frontend
+        return caller is not None and (
+            client is caller or (frontend is not None and frontend.is_running_through(caller))
+        )
 
-    def log_out(self, users: Container[object]) -> None:
-        """Disconnect the clients that are logged in as these users."""
-        for client in [*self._clients.values()]:
-            if client.authenticated and client.user in users:
-                set_authenticated(client, False)
-                _disconnect(client, "login revoked")
+    def _close_forbidden_feeds(self, client: Client, user: User) -> None:
+        """Disconnect a client that receives what is now forbidden (Redis: ACLKillPubsubClientsIfNeeded)."""
+        if any(client.flags & flag and not user.allows_any_command(*names) for flag, names in _FEEDS.items()):
+            self._disconnect(client, "command no longer allowed")
+        elif not all(
+            user.allows_channel(name, is_pattern=kind == b"p")
+            for kind, names in client.subscriptions.items()
+            for name in names
+        ):
+            self._disconnect(client, "channel no longer allowed")
 
-    def _close_forbidden_feeds(self, user: User) -> None:
-        """Disconnect the user's clients that receive what is now forbidden (Redis: ACLKillPubsubClientsIfNeeded)."""
-        for client in [each for each in self._clients.values() if each.user is user]:
-            if any(client.flags & flag and not user.allows_any_command(*names) for flag, names in _FEEDS.items()):
-                _disconnect(client, "command no longer allowed")
-            elif not all(
-                user.allows_channel(name, is_pattern=kind == b"p")
-                for kind, names in client.subscriptions.items()
-                for name in names
-            ):
-                _disconnect(client, "channel no longer allowed")
+    def _disconnect(self, client: Client, reason: str) -> None:
+        """Disconnect a client. If its own command caused this, it receives the reply first."""
+        if self._is_caller(client) and not client.running:  # It is waiting for other nodes.
+            client.flags |= CLIENT_CLOSING
+            client.close_reason = reason
+        elif client.connection is not None:
+            (client.connection.finish if client.running else client.connection.close)(reason)
 
     # -- Files
 
@@ -237,10 +269,14 @@ class Users:
         return user
 
     def load(self) -> None:
-        """Replace all users with those in the ACL file, and disconnect the clients of those that it lacks.
+        """Replace all users with those in the ACL file. On CommandError, nothing is changed."""
+        self.replace_all(self.read_file()[0])
+
+    def read_file(self) -> tuple[dict[bytes, User], bytes]:
+        """Return the users of the ACL file, including the default one, and the file's content.
 
         Raises:
-            CommandError: Listing every error in the file. Nothing is changed.
+            CommandError: Listing every error in the file.
         """
         path = self._config.aclfile
         try:
@@ -255,7 +291,7 @@ class Users:
         default = found.setdefault(DEFAULT_USER, self._create_unrestricted(DEFAULT_USER))
         if self._config.requirepass and not default.needs_password:
             raise CommandError(_PASSWORD_OVERRIDDEN.format(f"the aclfile {path} {cause}"))
-        self.replace_all(found)
+        return found, content
 
     def parse(self, content: bytes, source: str) -> dict[bytes, User]:
         """Return the users of an ACL file, or raise CommandError. Unchanged ones may be the live objects."""
@@ -270,9 +306,7 @@ class Users:
 
     def replace_all(self, found: dict[bytes, User]) -> None:
         """Keep only these users, which must include the default one."""
-        self.delete(self._by_name.keys() - found.keys())
-        for user in found.values():
-            self._store(user)
+        self.commit(found.values(), self._by_name.keys() - found.keys())
 
     def _read_line(self, line: bytes, location: str, number: int, found: dict[bytes, User]) -> str:
         """Parse a line into `found`. Return its error messages, or an empty string if it is valid."""
@@ -354,26 +388,6 @@ def node_credentials(config: Config) -> tuple[bytes, bytes]:
     """Return the user name and password with which nodes log in to each other. The password may be empty."""
     name, password = (text.encode("utf-8", "surrogateescape") for text in (config.masteruser, config.masterauth))
     return name or DEFAULT_USER, password
-
-
-def set_authenticated(client: Client, authenticated: bool) -> None:
-    """Set the client's login state. Unauthenticated clients must AUTH first and have lower request limits."""
-    client.authenticated = authenticated
-    if authenticated:
-        client.flags &= ~CLIENT_AUTH
-        client.is_stranger = False
-    else:
-        client.flags |= CLIENT_AUTH
-    if client.connection is not None:
-        client.connection.parser.authenticated = authenticated or client.backend is not None
-
-
-def _disconnect(client: Client, reason: str) -> None:
-    """Disconnect a client. If its own command caused this, it receives the reply first."""
-    if client.frontend is not None and client.frontend.is_broadcasting:
-        client.flags |= CLIENT_CLOSING  # It may be the cause. The gateway disconnects it after the reply.
-    elif client.connection is not None:
-        (client.connection.finish if client.running else client.connection.close)(reason)
 
 
 def _redact(rule: bytes) -> str:

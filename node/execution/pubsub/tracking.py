@@ -4,10 +4,12 @@ A key is tracked before its value is sent, and untracked when its invalidation i
 `tracking-table-max-keys`. A RESP3 client is notified when its redirect target is gone.
 
 BCAST reports only the keys that the client's user may read. Other modes report keys that the client has named itself.
+A client that loses a permission has everything invalidated.
 """
 
 import sys
 from collections.abc import Collection, Iterable, Sequence
+from copy import copy
 
 import hiredis
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -124,6 +126,16 @@ class Tracking:
         if not self._clients:
             self._forget_all()
             self._keyspace.observe(self, wanted=False)
+
+    def restart(self, client: Client) -> None:
+        """Invalidate a tracking client's whole cache, and stop reporting the keys that it has read."""
+        tracked = client.tracking
+        assert tracked is not None
+        caching = client.flags & CLIENT_CACHING
+        self.disable(client)
+        self.enable(fresh := copy(tracked))
+        client.flags |= caching
+        self.invalidate(fresh, None)
 
     def _forget_all(self) -> None:
         self._slots = [_NO_KEYS] * SLOT_COUNT

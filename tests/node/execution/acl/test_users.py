@@ -327,14 +327,6 @@ def test_application_has_no_administrative_command(node: Any) -> None:
         assert b"has no permissions" in node.ask("ACL", "DRYRUN", "alice", *command.split()), command
 
 
-def test_off_and_a_new_password_affect_only_later_logins(node: Any) -> None:
-    client = user(node, "+@all")
-    for rules in (["resetpass", ">new"], ["nopass", "off"]):
-        node.ask("ACL", "SETUSER", "alice", *rules)
-        assert node.ask("ACL", "WHOAMI", client=client) == b"alice"
-        assert said(node, node.connect(), "AUTH", "alice", "x").startswith("WRONGPASS")
-
-
 def test_password_is_stored_as_its_hash(node: Any) -> None:
     node.ask("ACL", "SETUSER", "alice", ">hunter2")
     assert [*node.server.users.get(b"alice").passwords] == [sha256(b"hunter2").hexdigest().encode()]

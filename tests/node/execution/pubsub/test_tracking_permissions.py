@@ -68,7 +68,24 @@ def test_change_is_reported_under_the_permissions_of_its_time(node: Any, listene
     else:
         node.ask("ACL", "SETUSER", client.id, "resetkeys", "~shop:*")
     write(node)
-    assert listeners.read(client) == [[b"secret:0", b"secret:1"], [b"shop:0", b"shop:1"]]
+    assert listeners.read(client) == [[b"secret:0", b"secret:1"], None, [b"shop:0", b"shop:1"]]
+
+
+@pytest.mark.parametrize("rules", ["resetkeys ~shop:*", "resetkeys %W~*", "-get", "db=1"])
+def test_lost_permission_invalidates_the_cache(node: Any, listeners: Listeners, rules: str) -> None:
+    client, bystander = listeners.connect("~shop:* ~secret:*", ""), listeners.connect("~*", "")
+    for each in (client, bystander):
+        node.ask("GET", "secret:0", client=each)
+    node.ask("ACL", "SETUSER", client.id, "~more:*", ">password", "nopass")
+    assert listeners.read(client) == []
+    node.ask("ACL", "SETUSER", client.id, *rules.split())
+    write(node)
+    assert (listeners.read(client), listeners.read(bystander)) == ([None], [[b"secret:0"]])
+    node.ask("ACL", "SETUSER", client.id, "allkeys", "+get", "alldbs")
+    listeners.read(client)
+    node.ask("GET", "shop:0", client=client)
+    node.ask("DEL", "shop:0")
+    assert listeners.read(client) == [[b"shop:0"]]
 
 
 @pytest.mark.parametrize("mode", ["", "BCAST"])
