@@ -5,6 +5,7 @@ from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 from ..execution.client import CLIENT_PRIMARY, CLIENT_SCRIPT, Client
 from ..execution.command import command, keys
 from ..execution.pubsub.channels import PubSub, Topic
+from ..execution.pubsub.events import find_subject
 from ..protocol.arguments.glob import matcher
 from ..protocol.arguments.numbers import parse_integer
 from ..protocol.errors import CommandError, as_text, subcommand_error
@@ -137,10 +138,12 @@ def spublish(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     return integer(count)
 
 
-def _active_channels(args: list[bytes], topic: Topic) -> bytes:
+def _active_channels(client: Client, args: list[bytes], topic: Topic) -> bytes:
     if len(args) > 3:
         raise subcommand_error(args)
-    names = [*topic.subscribers]
+    names, user = [*topic.subscribers], client.user
+    if not user.reads_all_data:
+        names = [name for name in names if (subject := find_subject(name)) is None or user.can_read(*subject)]
     return bulk_array([*filter(matcher(args[2]), names)] if len(args) > 2 else names)
 
 
@@ -155,7 +158,7 @@ def pubsub_channels(pubsub: PubSub, client: Client, args: list[bytes]) -> bytes:
     Returns the active channels.
     Complexity: O(N) where N is the number of active channels.
     """
-    return _active_channels(args, pubsub.channels)
+    return _active_channels(client, args, pubsub.channels)
 
 
 @pubsub_command("pubsub|numsub", arity=-2, flags=QUERY, since="2.8.0", group=GROUP)
@@ -185,7 +188,7 @@ def pubsub_shardchannels(pubsub: PubSub, client: Client, args: list[bytes]) -> b
     Returns the active shard channels.
     Complexity: O(N) where N is the number of active shard channels.
     """
-    return _active_channels(args, pubsub.shard_channels)
+    return _active_channels(client, args, pubsub.shard_channels)
 
 
 @pubsub_command("pubsub|shardnumsub", arity=-2, flags=QUERY, since="7.0.0", group=GROUP)

@@ -2,10 +2,11 @@
 
 During a migration a node stores keys of slots that it does not serve, and after one a scan continues in another
 process. These helpers hide both from gateway clients. From direct clients they hide only the slots that an atomic
-migration is still importing or purging, as Valkey does.
+migration is still importing or purging, as Valkey does. No client sees the name of a key that it may not read.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import chain
 
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
@@ -66,6 +67,18 @@ def visible_slots(client: Client) -> list[Mapping[Value]] | None:
             return None
         scope = database_slots(client.db.pinned_slot) & ~hidden
     return [keys for first, last in slot_set.ranges(scope) for keys in client.db.slots[first : last + 1] if keys]
+
+
+def readable_keys(client: Client, names: Iterable[bytes]) -> Iterable[bytes]:
+    """Lazily select the keys of the selected database that the client's user may read."""
+    user, index = client.user, client.db.index
+    return names if user.reads_all_data else (name for name in names if user.can_read(name, index))
+
+
+def visible_keys(client: Client) -> Iterable[bytes]:
+    """Iterate over the readable keys that a keyspace-wide command covers, including expired ones. O(keys)."""
+    slots = visible_slots(client)
+    return readable_keys(client, client.db.keys() if slots is None else chain.from_iterable(slots))
 
 
 def scan_database(client: Client, cursor: int, count: int, prefix: bytes) -> tuple[int, list[bytes]]:

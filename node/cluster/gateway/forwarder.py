@@ -164,12 +164,14 @@ class Forwarder:
             _raise_first_error(values)
             del pending[:count]
 
-    def read_keyspace(self, command: Command, args: Args, slots: int, resp: Resp2) -> Operation[bytes]:
+    def read_keyspace(
+        self, command: Command, args: Args, slots: int, resp: Resp2, *, rules: list[Args]
+    ) -> Operation[bytes]:
         """Run DBSIZE, KEYS or RANDOMKEY so that each slot counts exactly once, even while slots move."""
         values: list[Any] = []
 
         def controls(node: str) -> list[Args]:
-            return [scope(1 << _first(slots), slots)]
+            return [scope(1 << _first(slots), slots), *rules]
 
         while slots:
             _, batch = yield from self.send(_first(slots), [args], is_repeatable=True, controls=controls)

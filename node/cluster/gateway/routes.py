@@ -75,9 +75,9 @@ def slots_of(command: Command, args: Args, pinned_slot: int | None) -> set[int]:
 
 
 def can_use_undeclared_keys(command: Command) -> bool:
-    """Return whether a command can access keys that its arguments do not name."""
+    """Return whether a command can access or list keys that its arguments do not name."""
     is_script = command.group == "scripting" and command.parent is None
-    return is_script or command.calls_commands or command.name in ("sort", "sort_ro")
+    return is_script or command.calls_commands or command.name in ("sort", "sort_ro", "keys", "randomkey", "scan")
 
 
 class Routes:

@@ -160,7 +160,7 @@ class Session:
         return True
 
     def _rules_for(self, commands: Iterable[Command]) -> list[Args]:
-        """Return the control command that keeps a more permissive node from running a restricted user's scripts."""
+        """Return the control command that keeps a more permissive node from revealing keys to a restricted user."""
         user = self._client.user
         if user.is_unrestricted or not any(map(can_use_undeclared_keys, commands)):
             return []
@@ -252,11 +252,12 @@ class Session:
         slots, slot = self._keyspace_slots(command), self._client.db.pinned_slot
         if command.is_write:
             return (yield from self._forwarder.flush(args, slots))
+        rules = self._rules_for([command])
         if slot is None:
             if command.name != "scan":
-                return (yield from self._forwarder.read_keyspace(command, args, slots, self._client.resp))
+                return (yield from self._forwarder.read_keyspace(command, args, slots, self._client.resp, rules=rules))
             slot = parse_cursor(args[1]) % SLOT_COUNT
-        controls = [scope(1 << slot, slots)]
+        controls = [scope(1 << slot, slots), *rules]
         _, batch = yield from self._forwarder.send(slot, [args], is_repeatable=True, controls=lambda node: controls)
         return batch.replies
 

@@ -15,6 +15,7 @@ from ...cluster.cluster import Cluster
 from ...cluster.secret import ONLY_LOOPBACK
 from ...execution.client import CLIENT_ASKING, CLIENT_READONLY, Client
 from ...execution.command import Command
+from ...execution.scope import readable_keys
 from ...persistence.checkpoints import Checkpoint
 from ...protocol.arguments.numbers import integer_or_none, parse_integer
 from ...protocol.errors import CommandError, SyntaxError_, as_text, subcommand_error
@@ -467,7 +468,7 @@ def get_keys_in_slot(server: DataNode, client: Client, args: list[bytes]) -> byt
     slot, count = parse_integer(args[2]), parse_integer(args[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("Invalid slot or number of keys")
-    return bulk_array([*islice(client.db.keys_in_slot(slot), count)])
+    return bulk_array([*islice(readable_keys(client, client.db.keys_in_slot(slot)), count)])
 
 
 @node_command("cluster|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)

@@ -81,7 +81,7 @@ def cluster_scan(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     while remaining > 0:
         position, scanned = client.db.scan_slot(slot, position, remaining)
         remaining -= len(scanned)
-        names += options.select_keys(client.db, scanned)
+        names += options.select_keys(client, scanned)
         if position:
             continue
         if options.slot is not None or slot + 1 == SLOT_COUNT:

@@ -10,7 +10,7 @@ from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE
 
 from ...execution.client import CLIENT_TRUSTED, Client
 from ...execution.command import KeySpec, command, key, keys
-from ...execution.scope import visible_slots
+from ...execution.scope import visible_keys, visible_slots
 from ...modules.linked_keys import rename_in_linked_keys
 from ...protocol.arguments.numbers import INT_MAX, parse_integer_between
 from ...protocol.arguments.options import Options, flag, option
@@ -148,16 +148,17 @@ def randomkey(client: Client, args: list[bytes]) -> bytes:
     """RANDOMKEY -> bulk | null
 
     Returns a random key name from the database.
-    Complexity: O(1)
+    Complexity: O(1), or O(N) for a user that may read only a small part of the N keys.
     """
-    db, slots = client.db, visible_slots(client)
+    db, slots, user = client.db, visible_slots(client), client.user
     for _ in range(RANDOM_KEY_TRIES_MAX):
         name = db.random_key() if slots is None else random_key(slots, sum(map(len, slots)), db.keyspace.rng)
         if name is None:
             break
-        if db.exists(name):
+        if (user.reads_all_data or user.can_read(name, db.index)) and db.exists(name):
             return bulk(name)
-    return client.resp.null
+    names = () if user.reads_all_data else [name for name in visible_keys(client) if not db.is_expired(name)]
+    return bulk(db.keyspace.rng.choice(names)) if names else client.resp.null
 
 
 def _move(source: Database, name: bytes, target: Database, new_name: bytes, event: bytes) -> None:

@@ -248,7 +248,10 @@ def function_stats(scripting: Scripting, client: Client, args: list[bytes]) -> b
         raise running.busy_error
     shown = resp.null
     if running is not None:
-        fields = [bulk(b"name"), bulk(running.name), bulk(b"command"), array([bulk(arg) for arg in running.args])]
+        # The keys and arguments of another user's call may be anything that this user cannot read.
+        is_own = running.caller is not None and running.caller.user is client.user
+        words = running.args if is_own or client.user.reads_all_data else running.args[:2]
+        fields = [bulk(b"name"), bulk(running.name), bulk(b"command"), array([bulk(word) for word in words])]
         shown = resp.map([*fields, bulk(b"duration_ms"), integer(running.duration_ms)])
     libraries = integer(len(scripting.functions.libraries))
     functions = integer(len(scripting.functions))

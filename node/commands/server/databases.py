@@ -4,13 +4,11 @@ Each SCAN call does bounded work, and a full iteration returns every key that ex
 are always propagated, even if there were no keys.
 """
 
-from itertools import chain
-
 from pyredis_cluster.client.protocol.error_texts import BAD_DATABASE
 
 from ...execution.client import Client
 from ...execution.command import command
-from ...execution.scope import check_script_scope, scan_database, visible_slots
+from ...execution.scope import check_script_scope, readable_keys, scan_database, visible_keys, visible_slots
 from ...protocol.arguments.glob import literal_prefix, matcher
 from ...protocol.arguments.numbers import INT_MAX, parse_cursor, parse_integer_between
 from ...protocol.arguments.options import option
@@ -18,7 +16,6 @@ from ...protocol.arguments.scan_options import ScanOptions, scan_reply
 from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, bulk_array, integer
 from ...server.data_node import DataNode
-from ...storage.keyspace.database import Database
 from ...storage.types.base import type_of
 from ..components import node_command
 from .metadata import clear_metadata
@@ -58,8 +55,7 @@ def keys_(client: Client, args: list[bytes]) -> bytes:
     Returns all key names that match a pattern.
     Complexity: O(N) with N being the number of keys in the database.
     """
-    db, slots = client.db, visible_slots(client)
-    keys = db.keys() if slots is None else chain.from_iterable(slots)
+    db, keys = client.db, visible_keys(client)
     names = [*keys] if args[1] == b"*" else [*filter(matcher(args[1]), keys)]
     if db.expires.count:
         names = [name for name in names if not db.is_expired(name)]
@@ -71,9 +67,11 @@ class KeyScanOptions(ScanOptions):
 
     type: bytes | None = option("TYPE", bytes.lower, None)
 
-    def select_keys(self, db: Database, names: list[bytes]) -> list[bytes]:
-        """Return the keys that match the filters and have not expired."""
-        names = self.select_names(names)
+    def select_keys(self, client: Client, names: list[bytes]) -> list[bytes]:
+        """Return the keys that match the filters, have not expired, and may be read by the client."""
+        db, names = client.db, self.select_names(names)
+        if not client.user.reads_all_data:
+            names = [*readable_keys(client, names)]
         if db.expires.count:
             # `exists` applies the expiry policy, but takes longer.
             names = [name for name in names if not db.is_expired(name) or db.exists(name)]
@@ -102,11 +100,10 @@ def scan(client: Client, args: list[bytes]) -> bytes:
     Complexity: O(1) for every call. O(N) for a complete iteration, including enough command calls for the
     cursor to return back to 0. N is the number of elements inside the collection.
     """
-    db = client.db
     cursor = parse_cursor(args[1])
     options = KeyScanOptions.parse(args, 2) if len(args) > 2 else KeyScanOptions()
     cursor, names = scan_database(client, cursor, options.count, literal_prefix(options.pattern))
-    return scan_reply(cursor, options.select_keys(db, names))
+    return scan_reply(cursor, options.select_keys(client, names))
 
 
 def _counts_as_lazy(client: Client, args: list[bytes]) -> bool:

@@ -17,6 +17,15 @@ if TYPE_CHECKING:
 
 Subscribers = dict[Client, None]
 """An ordered set of clients, in subscription order."""
+Subject = tuple[bytes, int]
+"""The key that a keyspace notification is about, and the number of its database."""
+
+
+def _select_readers(subscribers: Subscribers, subject: Subject) -> Subscribers:
+    for client in subscribers:
+        if not client.user.reads_all_data:
+            return {each: None for each in subscribers if each.user.can_read(*subject)}
+    return subscribers
 
 
 class Topic:
@@ -91,18 +100,25 @@ class PubSub:
 
     # -- Messages
 
-    def publish(self, channel: bytes, message: bytes) -> int:
-        """Deliver a message locally and return the number of deliveries. O(subscribers + patterns)."""
+    def publish(self, channel: bytes, message: bytes, subject: Subject | None = None) -> int:
+        """Deliver a message locally and return the number of deliveries. O(subscribers + patterns).
+
+        A message with a `subject` reaches only the subscribers that may read that key.
+        """
         count = 0
         subscribers = self.channels.subscribers.get(channel)
         if subscribers is not None:
+            if subject is not None:
+                subscribers = _select_readers(subscribers, subject)
             count = self._deliver(subscribers, encode_message([b"message", channel, message]))
-        return count + self._publish_to_patterns(channel, message) if self._matchers else count
+        return count + self._publish_to_patterns(channel, message, subject) if self._matchers else count
 
-    def _publish_to_patterns(self, channel: bytes, message: bytes) -> int:
+    def _publish_to_patterns(self, channel: bytes, message: bytes, subject: Subject | None) -> int:
         count = encoded_bytes = 0
         for pattern, matches in [*self._matchers.items()]:
             if matches(channel) and (subscribers := self.patterns.subscribers.get(pattern)):
+                if subject is not None:
+                    subscribers = _select_readers(subscribers, subject)
                 encoded = encode_message([b"pmessage", pattern, channel, message])
                 count += self._deliver(subscribers, encoded)
                 if count > len(subscribers) and (encoded_bytes := encoded_bytes + len(encoded)) >= LARGE_REPLY_BYTES:

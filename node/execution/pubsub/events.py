@@ -4,6 +4,8 @@ An event's name comes from the command's definition (`@command(event=...)`), or 
 `Database.mark_modified` if the command has several events.
 """
 
+import re
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ...config.special import NOTIFY_ALL
@@ -14,7 +16,7 @@ from ..context import NodeContext
 from ..dispatch.dispatcher import Dispatcher
 
 if TYPE_CHECKING:
-    from .channels import PubSub
+    from .channels import PubSub, Subject
 
 CLASS_OF_GROUP = {"bitmap": "$", "hyperloglog": "$", "geo": "z", "module": "d"}
 """The event classes of command groups without a value type of their own. All other such groups are GENERIC."""
@@ -36,6 +38,18 @@ CLASS_OF_EVENT = {
     b"keymiss": "m",
 }
 """The classes of events that do not follow from a command's definition. Unknown events are never published."""
+
+_CHANNEL_OF_KEY = re.compile(rb"__(?:sub)?keyspace(item|event)?@(\d{1,10})__:(.*)", re.DOTALL)
+
+
+def find_subject(channel: bytes) -> Subject | None:
+    """Return the key that the name of a notification channel contains, if any."""
+    if (found := _CHANNEL_OF_KEY.fullmatch(channel)) is None:
+        return None
+    kind, index, key = found.groups()
+    if kind is not None:
+        key = key.partition(b"\n")[0] if kind == b"item" else key.partition(b"|")[2]
+    return key, int(index)
 
 
 class KeyspaceEvents:
@@ -101,12 +115,12 @@ class KeyspaceEvents:
         if event not in self._wanted:
             return
         if "K" in self._channels:
-            self._pubsub.publish(b"__keyspace@%d__:%b" % (database.index, key), event)
+            self._pubsub.publish(b"__keyspace@%d__:%b" % (database.index, key), event, (key, database.index))
         if "E" in self._channels:
-            self._pubsub.publish(b"__keyevent@%d__:%b" % (database.index, event), key)
+            self._pubsub.publish(b"__keyevent@%d__:%b" % (database.index, event), key, (key, database.index))
 
     def _publish_subkeys(self, index: int, key: bytes, event: bytes, subkeys: list[bytes]) -> None:
-        publish, channels = self._pubsub.publish, self._channels
+        publish, channels = partial(self._pubsub.publish, subject=(key, index)), self._channels
         listing = b",".join([b"%d:%b" % (len(subkey), subkey) for subkey in subkeys])
         if "S" in channels:
             publish(b"__subkeyspace@%d__:%b" % (index, key), b"%b|%b" % (event, listing))
