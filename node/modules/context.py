@@ -105,6 +105,10 @@ class Context:
             raise RuntimeError("This is available only to a running command")
         return self._caller.command
 
+    def can_read(self, name: bytes) -> bool:
+        """Return whether the caller may read a key of the selected database, and so learn its name."""
+        return self._caller.user.can_read(name, self.database)
+
     def can_access_prefix(self, prefix: bytes, *, write: bool = False) -> bool:
         """Return whether the caller may read every key that starts with `prefix` and, with `write`, change it."""
         user = self._caller.user

@@ -86,7 +86,9 @@ def describe(context: Context, key: Key[TimeSeries], *, debug: bool) -> dict[Sta
     rules = {
         name: (rule.bucket_ms, Status(rule.aggregator.upper()), rule.align_ms)
         for name, rule in find_rules(context, key.name, series).items()
+        if context.can_read(name)
     }
+    source = series.source if find_source(context, key.name, series) else None
     fields = _name_fields(
         totalSamples=samples.count(series.retained_from_ms, TIME_MAX_MS),
         memoryUsage=series.size_bytes,
@@ -98,7 +100,7 @@ def describe(context: Context, key: Key[TimeSeries], *, debug: bool) -> dict[Sta
         chunkType=Status(settings.encoding),
         duplicatePolicy=Status(settings.policy),
         labels=encode_labels(settings.labels, context.protocol),
-        sourceKey=series.source if find_source(context, key.name, series) else None,
+        sourceKey=source if source is not None and context.can_read(source) else None,
         rules=rules if context.protocol == 3 else [(name, *rule) for name, rule in rules.items()],
         ignoreMaxTimeDiff=settings.ignore_ms,
         ignoreMaxValDiff=settings.ignore_difference,

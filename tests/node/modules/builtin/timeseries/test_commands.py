@@ -175,6 +175,13 @@ def test_keys_that_are_not_arguments_need_permission(node: Node, allowed: str, l
     assert not isinstance(run(node, f"ACL SETUSER u ~raw ~sums | {line}"), str)
 
 
+@pytest.mark.parametrize(("own", "linked"), [("raw", b"sums"), ("sums", b"raw")])
+def test_info_names_only_readable_linked_keys(node: Node, own: str, linked: bytes) -> None:
+    assert repr(linked) in repr(run(node, f"TS.INFO {own}"))
+    info = run(node, f"ACL SETUSER u on nopass +@timeseries ~{own} | AUTH u x | TS.INFO {own}")
+    assert "totalSamples" in repr(info) and repr(linked) not in repr(info)
+
+
 def test_label_index_follows_the_keys(node: Node) -> None:
     for lines, expected in {
         "PING": b"raw",
