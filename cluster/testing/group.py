@@ -66,7 +66,7 @@ _IRREVERSIBLE_COMMANDS = frozenset(
         *("failover", "cluster|addslots", "cluster|addslotsrange", "cluster|delslots", "cluster|delslotsrange"),
         *("cluster|failover", "cluster|flushslots", "cluster|forget", "cluster|meet", "cluster|migrateslots"),
         *("cluster|migration", "cluster|replicate", "cluster|reset", "cluster|set-config-epoch", "cluster|setslot"),
-        *("module|load", "module|loadex", "module|unload", "catalog|set", "catalog|unset"),
+        *("module|load", "module|loadex", "module|unload", "catalog|run", "catalog|set", "catalog|unset"),
         *("sentinel|failover", "sentinel|monitor", "sentinel|remove", "sentinel|reset", "sentinel|set"),
         *("sentinel|config", "sentinel|debug", "sentinel|simulate-failure"),
         "config|resetstat",  # It erases the statistics that reveal the others.

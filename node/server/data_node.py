@@ -277,6 +277,7 @@ class DataNode(Server):
             durability=durability,
             migrations=self.migrations,
         )
+        assert self.catalog is not None
         self.gateway = Gateway(
             self.context,
             self.blocking,
@@ -289,6 +290,7 @@ class DataNode(Server):
             self.tracking,
             self.eviction,
             self.modules,
+            self.catalog,
         )
         peers = Peers(self.pubsub, core, self.connector, self.blocking, self.run_id)
         self.tasks.append(self.gateway.run)
