@@ -23,6 +23,8 @@ HISTORY_MAX: Final = 128
 
 USERS: Final = "users"
 """The key `(USERS,)` has all users, as the lines of ACL LIST."""
+EDITED: Final = "edited"
+"""`(EDITED,)` is written with the users if only some change. It has their previous version, and then those names."""
 REVOKED: Final = "revoked"
 """`(REVOKED,)` has the digests of the revoked logins and permissions, the oldest first."""
 EVICTION: Final = "eviction"

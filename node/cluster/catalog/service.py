@@ -1,7 +1,7 @@
 """The catalog of a running node: it takes changes from commands, and puts each version into effect."""
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -287,6 +287,14 @@ class CatalogService:
             yield f"had a change of the catalog that a majority has lost. Repeat it: {summary}"
         for name, reason in (self._settings.errors | self.users.errors | self._metadata.errors).items():
             yield f"cannot apply {name}: {reason}"
+
+    def find_setting_error(self, names: Iterable[str]) -> CommandError | None:
+        """Return an error if this node could not apply one of these settings."""
+        for name in filter(self._settings.errors.__contains__, names):
+            return CommandError(
+                f"The catalog has '{name}' now, but this node cannot apply it: {self._settings.errors[name]}"
+            )
+        return None
 
     def list_differences(self) -> list[str]:
         """Return the users and settings that local commands have changed, and the metadata that is out of date."""

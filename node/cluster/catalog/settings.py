@@ -3,17 +3,21 @@
 An entry is applied once per process and version, so a later CONFIG SET or ACL SETUSER lasts until the next change.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from ...config.config import Config, ConfigFileError
 from ...config.kinds import Flags
+from ...config.table import SECRET_LINES
+from ...execution.acl.file import read_lines
+from ...execution.acl.rules import has_blanks
 from ...execution.acl.user import User
 from ...execution.acl.users import DEFAULT_USER, Users, node_credentials
 from ...execution.client import Client
 from ...protocol.errors import CommandError, as_text
-from .model import SETTING, USERS, Catalog, Entry, Key, Writes
+from .model import EDITED, SETTING, USERS, Catalog, Entry, Key, Writes
 
 _PASSWORD: Final = "requirepass"
 """Unlike the other settings it changes a user, so it is applied with those."""
@@ -33,10 +37,21 @@ _NODE_COMMANDS: Final = (
 
 
 class AclFile(NamedTuple):
-    """`lines` has its users by name as in ACL LIST, with hashes for the passwords of `text`."""
+    """`lines` has its users by name as in ACL LIST, and `passwords` those that it gives in plain text."""
 
     lines: dict[bytes, bytes]
-    text: bytes
+    passwords: Mapping[bytes, Sequence[bytes]]
+
+
+def find_passwords(content: bytes) -> dict[bytes, list[bytes]]:
+    """Return the plain-text passwords of a valid ACL file, by the user's name."""
+    lines = (line.split(b" ") for _, line in read_lines(content))
+    return {name: [rule[1:] for rule in rules if rule.startswith(b">")] for _, name, *rules in lines}
+
+
+def describe_settings(settings: Mapping[str, str]) -> list[str]:
+    """Describe a change for the log, without secrets."""
+    return [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
 
 
 def _encode(text: str) -> bytes:
@@ -132,13 +147,14 @@ class SharedUsers:
             return
         entries: dict[Key, Entry | None] = {key: catalog.entries.get(key) for key in [(SETTING, _PASSWORD), (USERS,)]}
         password, users = (entry if entry != self._applied.get(key) else None for key, entry in entries.items())
+        edited = _find_edited_names(catalog, since=self._applied.get((USERS,)))
         self._applied = entries
         if not (password or users):
             return
         change_id = catalog.find_change_id(max(entry.version for entry in (password, users) if entry))
         with self._users.changed_by(callers.get(change_id or 0)):
             if users:
-                self._replace_users(users.value)
+                self._replace_users(users.value, edited)
             if password:
                 self._config.requirepass = as_text(password.value)
                 self._users.set_default_password()
@@ -148,17 +164,21 @@ class SharedUsers:
         if self.errors and (entry := self._applied.get((USERS,))):
             self._replace_users(entry.value)
 
-    def _replace_users(self, text: bytes) -> None:
-        found: dict[bytes, User] = {}
-        self.errors = {}
-        for name, line in _index_lines(text).items():
+    def _replace_users(self, text: bytes, names: Collection[bytes] | None = None) -> None:
+        """Give these users, or by default all, the rules in `text`, and delete those that it lacks."""
+        lines, found = _index_lines(text), dict[bytes, User]()
+        names = dict.fromkeys([*lines, *(user.name for user in self._users)] if names is None else names)
+        for name in names:
+            self.errors.pop(f"user {as_text(name)}", None)
+            if (line := lines.get(name)) is None:
+                continue
             try:
                 found |= self._users.parse(line, "catalog")
             except CommandError as error:  # Its old rules may have been revoked.
                 found |= self._users.parse(b"user %b off" % name, "catalog")
                 self.errors[f"user {as_text(name)}"] = error.message
         _apply_password(found, self._applied)
-        self._users.replace_all(found)
+        self._users.commit(found.values(), self._users.select_deletable(name for name in names if name not in found))
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
         entry, own = catalog.entries.get((USERS,)), {user.name: user.line for user in self._users}
@@ -170,11 +190,38 @@ class SharedUsers:
 
     def parse_file(self, text: bytes) -> AclFile:
         """Raise CommandError if an ACL file is invalid."""
-        return AclFile({name: user.line for name, user in self._users.parse(text, "users").items()}, text)
+        return AclFile(
+            {name: user.line for name, user in self._users.parse(text, "users").items()}, find_passwords(text)
+        )
 
-    def plan(self, catalog: Catalog, caller: bytes, file: AclFile | None, settings: Mapping[str, str]) -> Writes:
+    def plan_edit(self, catalog: Catalog, lines: Mapping[bytes, bytes | None], passwords: Sequence[bytes]) -> Writes:
+        """Like `plan`, but set only some users, or delete them for None. `passwords` are their new ones."""
+        subjects = "users", *(f"user {as_text(name)}" for name, line in lines.items() if line)
+        for problem in filter(None, map(self.errors.get, subjects)):
+            raise CommandError(f"This node does not use the catalog's rules, so it cannot edit them: {problem}")
+        kept = {name: line for name, line in self._read_lines(catalog).items() if name != DEFAULT_USER}
+        file = AclFile(
+            {name: line for name, line in {**kept, **lines}.items() if line}, dict.fromkeys(lines, passwords)
+        )
+        writes = self.plan(catalog, None, file, {}, is_edit=True)
+        return writes | {(EDITED,): b" ".join([b"%d" % catalog.version_of(USERS), *filterfalse(has_blanks, lines)])}
+
+    def _read_lines(self, catalog: Catalog) -> dict[bytes, bytes]:
+        stored = catalog.entries.get((USERS,))
+        return _index_lines(stored.value) if stored else {user.name: user.line for user in self._users}
+
+    def plan(
+        self,
+        catalog: Catalog,
+        caller: bytes | None,
+        file: AclFile | None,
+        settings: Mapping[str, str],
+        *,
+        is_edit: bool = False,
+    ) -> Writes:
         """Return the writes for an ACL file and for settings, or raise CommandError if they lock someone out.
 
+        The user `caller` must remain an operator. Without one, it is enough that some administrator remains.
         If the nodes' own password changes, and the new one is given in plain text, `masterauth` follows it.
         """
         if file and DEFAULT_USER not in file.lines and self._config.cluster_ignore_catalog_users:
@@ -186,8 +233,7 @@ class SharedUsers:
         values = {name: _encode(value) for name, value in settings.items()}
         writes: Writes = {}
         if file or values.keys() & {_PASSWORD, "masteruser", "masterauth", "protected-mode"}:
-            stored = catalog.entries.get((USERS,))
-            lines = _index_lines(stored.value) if stored else {user.name: user.line for user in self._users}
+            lines = self._read_lines(catalog)
             if file:
                 lines = {DEFAULT_USER: lines[DEFAULT_USER]} | file.lines
             users = self._users.parse(b"\n".join(lines.values()), "catalog")
@@ -196,7 +242,7 @@ class SharedUsers:
             if _PASSWORD in values:
                 users[DEFAULT_USER] = users[DEFAULT_USER].with_password(values[_PASSWORD])
             self._check_caller(caller, users, values)
-            values |= self._find_node_login(users, values, _index_lines(file.text if file else b""))
+            values |= self._find_node_login(users, values, file.passwords if file else {}, is_edit=is_edit)
             if file:
                 writes[USERS,] = b"\n".join(user.line for user in users.values())
             if file and DEFAULT_USER in file.lines:
@@ -210,12 +256,25 @@ class SharedUsers:
         changed = [b"set user " + name for name, line in file.lines.items() if before.get(name) != line]
         return as_text(b", ".join(deleted + changed)) or "set the same users"
 
-    def _check_caller(self, caller: bytes, users: Mapping[bytes, User], values: Mapping[str, bytes]) -> None:
-        before, after = self._users.get(caller), users.get(caller)
+    def _check_caller(self, caller: bytes | None, users: Mapping[bytes, User], values: Mapping[str, bytes]) -> None:
         if self._config.cluster_ignore_catalog_users:
             return
-        can_log_in = after and (after.nopass or after.passwords or self._config.tls_auth_clients_user != "off")
-        if not (before and after and can_log_in and _keeps_access(before, after, _OPERATOR_COMMANDS)):
+
+        def can_log_in(user: User) -> bool:
+            return user.enabled and bool(user.nopass or user.passwords or self._config.tls_auth_clients_user != "off")
+
+        def is_administrator(user: User) -> bool:
+            return can_log_in(user) and user.allows_any_command(b"acl|setuser")
+
+        if caller is None:
+            if any(map(is_administrator, self._users)) and not any(map(is_administrator, users.values())):
+                raise CommandError("The change would lock out the last user that may run ACL SETUSER")
+        elif not (
+            (before := self._users.get(caller))
+            and (after := users.get(caller))
+            and can_log_in(after)
+            and _keeps_access(before, after, _OPERATOR_COMMANDS)
+        ):
             raise CommandError(f"The change would lock out your own user, '{as_text(caller)}'")
         is_protected = values.get("protected-mode", _encode(self._config.text("protected-mode"))) == b"yes"
         was_local = {*self._config.bind} <= {"127.0.0.1", "::1", "-::1"} or not self._users.allows_host("0.0.0.0")
@@ -226,32 +285,54 @@ class SharedUsers:
             )
 
     def _find_node_login(
-        self, users: Mapping[bytes, User], values: Mapping[str, bytes], lines: Mapping[bytes, bytes]
+        self,
+        users: Mapping[bytes, User],
+        values: Mapping[str, bytes],
+        passwords: Mapping[bytes, Sequence[bytes]],
+        *,
+        is_edit: bool,
     ) -> dict[str, bytes]:
         """Return the settings with which the nodes can still log in to each other, or raise CommandError."""
         old_name, old_password = node_credentials(self._config)
         name = values.get("masteruser", old_name) or DEFAULT_USER
         before, after = self._users.get(old_name) or self._users.default, users.get(name)
-        given = [word[1:] for word in lines.get(name, b"").split() if word.startswith(b">")]
-        given.append(values.get(_PASSWORD, _encode(self._config.requirepass)))
-        options = [values["masterauth"]] if "masterauth" in values else [old_password, *given]
-        config = self._config
-        has_certificates = config.tls_auth_clients_user != "off" and config.tls_cluster and config.tls_replication
-        for password in [*options, b""] if after and _keeps_access(before, after, _NODE_COMMANDS) else ():
-            # With a password, nodes send AUTH, which fails for a default user that needs none.
-            needs_none = name == DEFAULT_USER and users[name].nopass
-            is_certified = has_certificates and name != DEFAULT_USER and not options[0]
-            if (users[name].accepts(password) and not needs_none) if password else (needs_none or is_certified):
-                return {} if password == old_password and "masterauth" not in values else {"masterauth": password}
+        given, required = passwords.get(name, ()), values.get(_PASSWORD, _encode(self._config.requirepass))
+        # A later edit that removes the old password will not have the plain text of the new one.
+        known = [*given, old_password, required] if is_edit else [old_password, *given, required]
+        options = [values["masterauth"]] if "masterauth" in values else known
+        if after and _keeps_access(before, after, _NODE_COMMANDS):
+            for password in [*options, b""]:
+                if self._admits_nodes(after, password, has_masterauth=bool(values.get("masterauth", old_password))):
+                    is_same = password == old_password and "masterauth" not in values
+                    return {} if is_same else {"masterauth": password}
+        could_log_in = self._admits_nodes(before, old_password, has_masterauth=bool(old_password))
+        if is_edit and not could_log_in:
+            return {}  # Nodes without replicas can do without, and that must not stop the revocation of a user.
         raise CommandError(
             f"The nodes could no longer log in to each other as '{as_text(name)}'. "
             "Keep that user's access, or set masteruser and masterauth in the same change"
         )
 
+    def _admits_nodes(self, user: User, password: bytes, *, has_masterauth: bool) -> bool:
+        # With a password, nodes send AUTH, which fails for a default user that needs none.
+        config, needs_none = self._config, user.name == DEFAULT_USER and user.nopass
+        has_certificates = config.tls_auth_clients_user != "off" and config.tls_cluster and config.tls_replication
+        is_certified = has_certificates and user.name != DEFAULT_USER and not has_masterauth
+        return (user.accepts(password) and not needs_none) if password else (needs_none or is_certified)
+
 
 def _apply_password(users: dict[bytes, User], entries: Mapping[Key, Entry | None]) -> None:
-    if entry := entries.get((SETTING, _PASSWORD)):
+    if (entry := entries.get((SETTING, _PASSWORD))) and DEFAULT_USER in users:
         users[DEFAULT_USER] = users[DEFAULT_USER].with_password(entry.value)
+
+
+def _find_edited_names(catalog: Catalog, *, since: Entry | None) -> list[bytes] | None:
+    """Return the only users that have been written after the version `since`, or None if all may have been."""
+    # 1. ACL DELUSER is sent to each node. 2. Another user is edited. Applying all users would bring the first back.
+    if since is None or catalog.version_of(EDITED) != catalog.version_of(USERS) or (EDITED,) not in catalog.entries:
+        return None
+    previous, *names = catalog.entries[EDITED,].value.split(b" ")
+    return names if int(previous) == since.version else None
 
 
 def _index_lines(text: bytes) -> dict[bytes, bytes]:

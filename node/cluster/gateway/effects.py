@@ -9,6 +9,7 @@ from collections.abc import Generator
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from ...execution.command import Command
 from .protocol import Args, Rejection
 
 
@@ -100,6 +101,9 @@ class Driver(Protocol):
 
     def mirror(self, controls: list[Args]) -> None:
         """Send control commands on every open upstream connection."""
+
+    def is_for_catalog(self, command: Command, args: Args) -> bool:
+        """Return whether the catalog covers a command that is meant for all nodes."""
 
     def connected_nodes(self) -> list[str]:
         """Return the nodes to which the client has an upstream connection."""

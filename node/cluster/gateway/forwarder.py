@@ -331,8 +331,6 @@ def _merge(command: Command, replies: list[bytes]) -> bytes:
     match command.name:
         case "wait":
             return integer(min(values))
-        case "acl|deluser":
-            return integer(max(values))
         case "waitaof" | "script|exists":
             return array([integer(min(column)) for column in zip(*values, strict=True)])
     return replies[0]

@@ -5,10 +5,12 @@ from typing import TYPE_CHECKING, Final
 
 from ...execution.acl.users import node_credentials
 from ...execution.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
+from ...execution.command import Command
 from ...execution.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ...host.logging import user_data
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import LARGE_REPLY_BYTES, RESP2
+from ..catalog.edits import is_covered
 from .effects import Batch, Disconnect, Wait
 from .protocol import Args, Frame, Handshake, control
 from .session import Session
@@ -207,6 +209,9 @@ class Frontend:
                 upstream.send_controls(controls)
             else:
                 upstream.abort()  # Its handshake may carry the previous identity.
+
+    def is_for_catalog(self, command: Command, args: Args) -> bool:
+        return is_covered(self._gateway.catalog.catalog, self._client.config, command, args)
 
     def connected_nodes(self) -> list[str]:
         return [*self._upstreams]

@@ -19,6 +19,7 @@ from ...execution.pubsub.tracking import Tracking
 from ...modules.loader import Modules
 from ...networking.outgoing import Address, Connector
 from ...networking.reactor import Reactor
+from ..catalog.service import CatalogService
 from ..cluster import Cluster
 from .frontend import Frontend
 from .routes import Routes
@@ -93,6 +94,7 @@ class Gateway:
     tracking: Tracking
     eviction: Eviction
     modules: Modules
+    catalog: CatalogService
 
     def __post_init__(self) -> None:
         self.topology = ClusterTopology(self.cluster.core, self.context.config)

@@ -4,10 +4,10 @@ import enum
 from collections.abc import Sequence
 from typing import Final
 
-from ...config.table import is_per_node
+from ...config.kinds import Flags
+from ...config.table import by_name, is_per_node, is_shared
 from ...execution.command import Command, CommandTable
 from ...execution.dispatch.dispatcher import SUBSCRIPTION_COMMANDS
-from ...protocol.errors import as_text
 from ...storage.keyspace.slots import key_slot
 from .protocol import Args
 
@@ -20,7 +20,7 @@ class Route(enum.Enum):
     KEYSPACE = "on the owners of all slots of the database"
     PRIMARIES = "on every primary"
     LIVE_NODES = "on every primary and every reachable replica"
-    ALL_NODES = "on every node"
+    ALL_NODES = "in the catalog if that covers the command, and otherwise on every node"
     WRITTEN = "on the nodes to which the client has written"
     LOCAL = "on the gateway, which holds the connection's state"
     CLUSTER = "not at all, as on a standalone server"
@@ -37,6 +37,7 @@ _NAMES: Final = {
         module|load module|loadex module|unload""",
     Route.WRITTEN: "wait waitaof",
     Route.LOCAL: "auth hello select reset quit monitor acl|log multi exec discard watch unwatch",
+    Route.CLUSTER: "catalog|run catalog|covers",
     Route.UNSUPPORTED: "sync psync replconf replicaof slaveof failover shutdown migrate restore-asking swapdb",
 }
 _ROUTES: Final = {name: route for route, names in _NAMES.items() for name in names.split()}
@@ -44,13 +45,20 @@ _ROUTES: Final = {name: route for route, names in _NAMES.items() for name in nam
 SPLITTABLE: Final = frozenset({"mget", "mset", "del", "unlink", "exists", "touch", "json.mget", "ts.madd"})
 """Commands that are split by slot in a sharded database."""
 
+_NODE_SETTINGS: Final = frozenset(
+    name.encode()
+    for name, each in by_name().items()
+    if is_per_node(name) or not (is_shared(each) or Flags.IMMUTABLE in each.flags or name == "cluster-durability")
+)
+"""The settings that a node would lose at its next restart. `cluster-durability` spreads and lasts by itself."""
+
 _DEBUG_WITH_KEYS: Final = frozenset({b"object", b"listpack", b"expire", b"digest-value"})
 
 
 def route_of(command: Command, args: Sequence[bytes] = ()) -> Route:
     """Return a command's route. A command with keys needs no entry in this module."""
     name = command.name
-    if name == "config|set" and any(is_per_node(as_text(directive.lower())) for directive in args[2::2]):
+    if name == "config|set" and not _NODE_SETTINGS.isdisjoint(map(bytes.lower, args[2::2])):
         return Route.UNSUPPORTED
     if name in _ROUTES:
         return _ROUTES[name]

@@ -204,7 +204,7 @@ class Session:
         if route is Route.CLUSTER:
             raise CommandError(CLUSTER_DISABLED)
         if route is Route.UNSUPPORTED:
-            what = "Setting a node's address or directory" if name == "config|set" else f"'{name}'"
+            what = "Changing a setting that belongs to one node" if name == "config|set" else f"'{name}'"
             raise CommandError(f"{what} is not supported through the gateway. Connect to a node instead.")
         if client.transaction is not None:
             if name not in NO_MULTI:
@@ -215,6 +215,8 @@ class Session:
             return (yield from self._watch(command, args))
         if route is Route.LOCAL:
             return (yield from self._run_locally(command, args))
+        if route is Route.ALL_NODES and self._driver.is_for_catalog(command, args):
+            return (yield from self._change_catalog(args))
         reply = yield from self._forward(command, args, route)
         client.commands_processed += 1
         return reply
@@ -234,6 +236,18 @@ class Session:
             return (yield from forwarder.broadcast(command, args, route))
         finally:
             self.is_broadcasting = False
+
+    def _change_catalog(self, args: Args) -> Operation[bytes]:
+        login, command = self._client.login, self._context.table.original[b"catalog|run"]
+        self.is_broadcasting = True
+        try:
+            reply = yield from self._run_locally(command, [b"CATALOG", b"RUN", *args])
+            if self._client.login is not login:
+                # The nodes have closed the connections of the old login. A write sent on one would have no outcome.
+                yield [Batch(node, []) for node in self._driver.connected_nodes()]
+        finally:
+            self.is_broadcasting = False
+        return reply
 
     def _run_on_owner(self, command: Command, args: Args, route: Route) -> Operation[bytes]:
         slots = slots_of(command, args, self._client.db.pinned_slot)

@@ -1,15 +1,18 @@
 """CATALOG subcommands, which read and change the users and settings of the whole cluster."""
 
+from collections.abc import Callable
+
 from pyredis_cluster.client.protocol.error_texts import CLUSTER_DISABLED
 
+from ...cluster.catalog.edits import Edit, is_covered
 from ...cluster.catalog.local import Plan
 from ...cluster.catalog.model import BACKUP, CONFIGURED, EVICTION, REPLY_TIMEOUT_MS, SETTING, USERS, Catalog, Writes
 from ...cluster.catalog.revocations import plan_revocations
 from ...cluster.catalog.service import CatalogService, Outcome
-from ...cluster.catalog.settings import check_limits
+from ...cluster.catalog.settings import check_limits, describe_settings
 from ...config.table import SECRET_LINES
 from ...execution.client import Client
-from ...execution.command import command
+from ...execution.command import Command, command
 from ...execution.memory.eviction_hold import LIMIT_SETTINGS
 from ...protocol.arguments.numbers import parse_integer, parse_integer_between
 from ...protocol.errors import CommandError, SyntaxError_, as_text
@@ -46,13 +49,21 @@ def _change(server: DataNode, client: Client, args: list[bytes], action: str, pl
     return _reply_later(server, client, args, _find_service(server, client).change(client, action, plan))
 
 
-def _reply_later(server: DataNode, client: Client, args: list[bytes], wait: Outcome) -> bytes:
+def _reply_later(
+    server: DataNode,
+    client: Client,
+    args: list[bytes],
+    wait: Outcome,
+    conclude: Callable[[int], bytes | CommandError] = integer,
+) -> bytes:
+    """Block the client until a change has ended. `conclude` turns the new version into the reply."""
     service, called = _find_service(server, client), client.command
     assert called is not None
 
     async def finish() -> None:
         result = await wait()
-        reply = client.dispatcher.fail(called, result) if isinstance(result, CommandError) else integer(result)
+        outcome = result if isinstance(result, CommandError) else conclude(result)
+        reply = client.dispatcher.fail(called, outcome) if isinstance(outcome, CommandError) else outcome
         if client.blocked is not None:
             client.dispatcher.count_unblocked(client, client.blocked)
             client.blocking.complete(client, reply)
@@ -115,7 +126,7 @@ def catalog_set(server: DataNode, client: Client, args: list[bytes]) -> bytes:
         _require_reader(server, client)
         writes = {key: value for key, value in plan(service.catalog).items() if key[0] in (SETTING, USERS)}
         return client.resp.bulks([part for key, value in writes.items() for part in (key[-1].encode(), value)])
-    actions = [f"set {name}" + f" to '{value}'" * (name not in SECRET_LINES) for name, value in settings.items()]
+    actions = describe_settings(settings)
     actions += (f"unset {name}" for name in unset)
     if file:
         actions.append(service.users.describe_change(file))
@@ -153,6 +164,48 @@ def _plan_unset(names: list[str], catalog: Catalog) -> Writes:
         if not catalog.version_of(SETTING, name):
             raise CommandError(f"The catalog has no setting '{name}'")
     return {(SETTING, name): None for name in names}
+
+
+def _resolve_inner(server: DataNode, client: Client, args: list[bytes]) -> Command:
+    """Return the command that `args` wraps, or raise CommandError unless the client could run it on this node.
+
+    The wrapping subcommand needs no permission of its own, because its caller could as well visit every node.
+    """
+    if not client.authenticated:
+        raise CommandError("Authentication required.", "NOAUTH")
+    inner = client.context.table.resolve(args[2:])
+    if not inner.takes(len(args) - 2):
+        raise inner.arity_error()
+    if error := server.users.check_permissions(client, inner, args[2:], False):
+        raise error
+    return inner
+
+
+@node_command("catalog|covers", arity=-3, flags=f"{_READ} no_auth", since="9.0.0", group="server")
+def catalog_covers(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG COVERS command [arg [arg ...]] -> integer
+
+    Returns 1 if CATALOG RUN takes a command, and 0 if each node has to run the command for itself.
+    Complexity: O(N) where N is the number of arguments
+    """
+    inner = _resolve_inner(server, client, args)
+    return integer(is_covered(_find_service(server, client).catalog, client.config, inner, args[2:]))
+
+
+@node_command("catalog|run", arity=-3, flags=f"{_CHANGE} no_auth", since="9.0.0", group="server")
+def catalog_run(server: DataNode, client: Client, args: list[bytes]) -> bytes:
+    """CATALOG RUN command [arg [arg ...]] -> varies
+
+    Runs ACL SETUSER, ACL DELUSER, ACL LOAD or CONFIG SET for all present and future nodes, and returns its reply.
+    Complexity: O(N) where N is the size of the catalog
+    """
+    inner, service = _resolve_inner(server, client, args), _find_service(server, client)
+    if not is_covered(service.catalog, client.config, inner, args[2:]):
+        raise CommandError(f"The catalog cannot hold this '{inner.name}' command. Send it to each node")
+    members = len(server.cluster.core.nodes)
+    edit = Edit(inner, args[2:], config=client.config, users=server.users, shared=service.users, members=members)
+    wait = service.change(client, edit.action, edit.plan)
+    return _reply_later(server, client, args, wait, lambda _: service.find_setting_error(edit.settings) or edit.reply)
 
 
 @node_command("catalog|recordbackup", arity=3, flags=_CHANGE, since="9.0.0", group="server")

@@ -15,6 +15,7 @@ from .world import Node, World
 
 SETTINGS = ("slowlog-max-len", "acllog-max-len")
 INDEXES = ("first", "second")
+REGISTER_USER = "register"
 FIRST_VALUE = 1000
 
 
@@ -34,7 +35,8 @@ def _read(node: Node, register: str) -> int | None:
     if register in INDEXES:
         entry = node.data.keyspace.databases[0].metadata.entries.get("search", {}).get(b"index:" + register.encode())
         return int(entry.split(b"@@")[1]) if entry else None
-    return next((int(user.name) for user in node.data.users if user.name.isdigit()), None)
+    user = node.data.users.get(REGISTER_USER.encode())
+    return int(user.selectors[0].keys_text[1:]) if user else None
 
 
 def read_version(node: Node) -> int:
@@ -47,7 +49,7 @@ def has_accepted_change(node: Node) -> bool:
 
 
 class CatalogChanges:
-    """Treats two settings, the name of a user and the prefixes of two indexes as registers, with unique values.
+    """Treats two settings, the key pattern of a user and the prefixes of two indexes as registers, with unique values.
 
     It also checks that each version has one content, as soon as a member learns it.
     """
@@ -84,12 +86,21 @@ class CatalogChanges:
 
     @staticmethod
     def _encode(register: str, value: int | None, rng: Random) -> tuple[object, ...]:
+        is_edit = value is not None and value % 3 == 0  # As from a gateway or the bundled client.
+        if register in SETTINGS and is_edit:
+            return "CATALOG", "RUN", "CONFIG", "SET", register, value
         if register in SETTINGS:
             return ("CATALOG", "SET", register, value) if value else ("CATALOG", "UNSET", register)
         if register in INDEXES:
             create = "FT.CREATE", register, "PREFIX", 1, f"@@{value}@@", "SCHEMA", "n", "NUMERIC"
             return create if value else ("FT.DROPINDEX", register)
-        lines = [f"{value} on", f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all", f"node on >{value} ~* &* +@all"]
+        if is_edit:
+            return "CATALOG", "RUN", "ACL", "SETUSER", REGISTER_USER, "reset", "on", f"~{value}"
+        lines = [
+            f"{REGISTER_USER} on ~{value}",
+            f"{SESSION_USER} on >{PASSWORD} ~session:* &* +@all",
+            f"node on >{value} ~* &* +@all",
+        ]
         login = rng.choice([(), ("masteruser", "node")])  # From then on, each change rotates the nodes' password.
         return "CATALOG", "SET", "users", "\n".join(f"user {line}" for line in lines), *login
 

@@ -44,20 +44,25 @@ def test_deleted_user_stays_deleted_after_a_failover(gateway: Deployment) -> Non
     assert all(node.call("ACL", "USERS") == [b"default"] for node in gateway.cluster.nodes)
 
 
-def test_acl_change_names_the_nodes_that_it_missed(gateway: Deployment) -> None:
-    admin = gateway.connect("ACL SETUSER bob on >pw")
+def test_command_for_every_node_names_the_nodes_that_it_missed(gateway: Deployment) -> None:
     replica = gateway.cluster.nodes[-1]
     replica.kill()
-    assert admin.call("ACL DELUSER bob") == (
-        f"-ERR ACL DELUSER succeeded on 3 of 4 nodes. Repeat it on: 127.0.0.1:{replica.port} (not reached)"
+    assert gateway.connect().call("CONFIG REWRITE") == (
+        f"-ERR CONFIG REWRITE succeeded on 3 of 4 nodes. Repeat it on: 127.0.0.1:{replica.port} (not reached)"
     )
 
 
-def test_login_and_database_survive_a_password_change(gateway: Deployment) -> None:
-    admin = gateway.connect("SELECT 2", "SET a 1", "ACL SETUSER bob on >old ~a +get +acl|whoami")
-    client = gateway.connect("SELECT 2", "AUTH bob old")
-    admin.call("ACL SETUSER bob <old >new")
-    assert client.pipeline("GET a", "ACL WHOAMI") == ["1", "bob"]
+def test_rotation_closes_only_the_gateway_clients_of_the_old_password(gateway: Deployment) -> None:
+    admin = gateway.connect("SELECT 2", "SET a 1", "ACL SETUSER bob on >old ~* &* +@all")
+    old = [gateway.connect("AUTH bob old", command) for command in ("PING", "GET a", "SUBSCRIBE c", "MONITOR")]
+    caller = gateway.connect("AUTH bob old", "SELECT 2", "GET a", "ACL SETUSER bob >new")
+    moved = gateway.connect("AUTH bob new", "SUBSCRIBE c")
+    assert old[1].call("GET a") is None
+    assert caller.pipeline("ACL SETUSER bob <old", "INCR a", "ACL WHOAMI") == ["OK", 2, "bob"]
+    for client in old:
+        assert "after" not in str([*iter(client.read, CLOSED)])
+    admin.call("PUBLISH c after")
+    assert moved.read() == ["message", "c", "after"]
 
 
 def test_throttled_login_keeps_its_place_in_a_pipeline(gateway: Deployment) -> None:
@@ -142,12 +147,25 @@ def test_node_releases_the_reply_of_a_command_that_closes_its_connection(gateway
 
 def test_broadcast_tracking_names_only_keys_that_the_user_may_read(gateway: Deployment) -> None:
     admin = gateway.connect("ACL SETUSER bob on >pw ~{a}shop* +@all")
-    client = gateway.connect("HELLO 3", "CLIENT TRACKING ON BCAST", "AUTH bob pw", "GET {a}shop")
+    client = gateway.connect("HELLO 3 AUTH bob pw", "CLIENT TRACKING ON BCAST", "GET {a}shop")
     admin.pipeline("SET {a}secret 1", "SET {a}shop 1")
     assert client.read() == ["invalidate", ["{a}shop"]]
     gateway.far.call("ACL", "SETUSER", "bob", "allkeys")
     admin.call("SET {a}secret 2")
     assert client.read() == ["invalidate", None]
+
+
+def test_gateway_hides_the_names_and_cached_values_of_unreadable_keys(gateway: Deployment) -> None:
+    admin = gateway.connect("CONFIG SET notify-keyspace-events EA", "ACL SETUSER bob on >pw ~{?}shop &* +@all")
+    client = gateway.connect("HELLO 3 AUTH bob pw", "CLIENT TRACKING ON")
+    subscriber = gateway.connect("AUTH bob pw", "SUBSCRIBE __keyevent@0__:set")
+    admin.pipeline("SET {a}secret 1", "SET {b}secret 1", "SET {a}shop 1", "CONFIG SET gateway-retry-ms 20")
+    assert subscriber.read()[2] == "{a}shop"
+    assert client.pipeline("KEYS *", "RANDOMKEY", "GET {a}shop") == [["{a}shop"], "{a}shop", "1"]
+    admin.call("ACL SETUSER bob resetkeys")
+    assert client.read() == ["invalidate", None]
+    gateway.far.call("ACL", "SETUSER", "bob", "allkeys")
+    assert codes(gateway.connect("AUTH bob pw").pipeline("KEYS *", "RANDOMKEY", "SCAN 15000")) == ["-TRYAGAIN"] * 3
 
 
 def test_listener_needs_permission_on_every_primary(gateway: Deployment) -> None:

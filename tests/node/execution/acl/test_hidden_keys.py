@@ -58,7 +58,7 @@ def test_notifications_reach_only_those_who_may_read_the_key(node: Node, monkeyp
 def test_channel_listing_hides_the_channels_of_unreadable_keys(node: Node) -> None:
     forms = "__keyspace@0__:{}", "__subkeyspace@0__:{}", "__subkeyspaceitem@0__:{}\nf", "__subkeyspaceevent@0__:hset|{}"
     allowed = ["news", "__keyevent@0__:set", *(form.format("app") for form in forms)]
-    node.ask("SUBSCRIBE", *allowed, *(form.format("secret") for form in forms))
+    node.ask("SUBSCRIBE", *allowed, *(form.format("secret") for form in forms), client=node.connect())
     assert node.ask("PUBSUB", "CHANNELS", client=log_in(node, "~app")) == [name.encode() for name in allowed]
 
 

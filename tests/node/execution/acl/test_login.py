@@ -11,6 +11,7 @@ from pyredis_cluster.node.execution.acl.certificate_login import log_in_by_certi
 from pyredis_cluster.node.execution.client import Client
 
 from tests.support.node import Node
+from tests.support.processes import Processes
 
 Connect = Callable[..., Client]
 
@@ -107,3 +108,13 @@ def test_certificate_login_ends_with_its_user_or_its_gateways_login(
     assert is_open(client)
     change(node, admin, f"ACL SETUSER {command}")
     assert not is_open(client)
+
+
+def test_sentinel_closes_revoked_logins(processes: Processes) -> None:
+    sentinel = processes.sentinel("")
+    sentinel.call("ACL", "SETUSER", "app", "on", ">old", "+@all")
+    with socket.create_connection(("127.0.0.1", sentinel.port), timeout=60) as sock:
+        sock.sendall(b"AUTH app old\r\n")
+        assert sock.recv(5) == b"+OK\r\n"
+        sentinel.call("ACL", "SETUSER", "app", "resetpass", ">new")
+        assert sock.recv(1) == b""
