@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
+from ..protocol.catalog import CHANGE_EXTRA_MS, lacks_catalog, may_edit_catalog
 from ..protocol.command_table import (
     COMMAND_TABLE,
     FAST_PATH_COMMANDS,
@@ -44,7 +45,7 @@ from .multi import ScriptRequest
 from .ordering import select_ready, select_retries
 from .plans import Command, Converter, Plan, is_wait, pin_dependent_reads
 from .ring import CHANNELS_KEY, RING_COMMAND_TABLE, find_sort_patterns, is_ambiguous
-from .routing import ASKING, ERROR_RULES, Deployment, Next, Nodes, Request, Router
+from .routing import ALL_NODES, ASKING, ERROR_RULES, Deployment, Next, Nodes, Request, Router
 from .sentinel import SentinelRouter
 from .slot_map import Shard, as_text, parse_fields, parse_slots
 from .streams import TailReadRequest, is_tail_read
@@ -201,6 +202,8 @@ class Operations:
             yield from self.refresh_nodes()
         elif not self.router.has_slot_map:
             yield from self.connect()
+        if spec.target is Target.NODES and nodes in (None, ALL_NODES) and (yield from self._is_for_catalog(args)):
+            return self._plan_catalog_change(command)
         # A standalone server has one SCAN cursor, not one per node.
         if nodes is not None and not (self.router.is_standalone and args[0].upper() == b"SCAN"):
             return self._plan_on_nodes(command, spec, nodes)
@@ -223,6 +226,26 @@ class Operations:
         if spec.target is Target.SPLIT:
             return self._split(command, spec)
         return self._broadcast(command, spec)
+
+    def _is_for_catalog(self, args: Sequence[bytes]) -> Operation[bool]:
+        """Return whether a command for all nodes would be undone by a restart unless it goes to the catalog."""
+        if self.router.deployment is not Deployment.CLUSTER or not may_edit_catalog(args):
+            return False
+        reply = yield from self.ask(encode_command([b"CATALOG", b"COVERS", *args]))
+        if isinstance(reply, ResponseError):
+            return not lacks_catalog(reply)  # CATALOG RUN repeats an error such as NOPERM in the command's place.
+        if isinstance(reply, ClientError):
+            raise reply
+        return bool(reply == 1)
+
+    def _plan_catalog_change(self, command: Command) -> Plan:
+        def merge(replies: list[Any]) -> Any:
+            results = {f"{host}:{port}": command.result(replies[0]) for host, port in self.router.slots.nodes()}
+            return results if command.gather is None else command.gather(results)
+
+        args = [b"CATALOG", b"RUN", *command.args]
+        request = Request(encode_command(args), extra_ms=CHANGE_EXTRA_MS, is_exclusive=True, args=args)
+        return Plan(command, [request], None if command.nodes is None else merge, is_barrier=True)
 
     def _check_ring_command(self, spec: CommandSpec, args: Sequence[bytes]) -> None:
         if is_ambiguous(spec, args) and len(self.router.seeds) > 1:
@@ -295,7 +318,8 @@ class Operations:
         spec = find_spec(args, self._table) or (yield from self._find_unlisted_spec(args, ask))
         if spec.target in (Target.PRIMARIES, Target.NODES) and not _serves_transaction(args):
             slots = self.router.slots
-            if len(slots.nodes() if spec.target is Target.NODES else slots.primaries()) > 1:
+            is_shared = self.router.deployment is Deployment.CLUSTER and may_edit_catalog(args)
+            if is_shared or len(slots.nodes() if spec.target is Target.NODES else slots.primaries()) > 1:
                 raise NotRoutableError(f"{as_text(args[0]).upper()} needs all servers, but a transaction runs on one")
         if self.router.is_ring:
             self._check_ring_command(spec, args)

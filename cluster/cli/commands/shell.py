@@ -90,7 +90,13 @@ def _call_nodes(operator: Operator, target: Target, session: Session, where: str
             member.address for member in members if where == "all" or member.is_primary == (where == "primary")
         ]
         absences = [*map(str, topology.unreachable.values())]
-    replies = in_parallel(lambda address: session.ask(address, args), addresses)
+    if where == "all" and (shared := session.run_in_catalog(args)) is not None:
+        replies = [shared] * len(addresses)
+        for absence in () if shared.is_error else absences:
+            operator.console.print(Text(f"{absence}. It gets the change when it is back."))
+        absences = []
+    else:
+        replies = in_parallel(lambda address: session.ask(address, args), addresses)
     for address, reply in zip(addresses, replies, strict=True):
         text = format_reply(reply, as_text=is_text_command(args))
         name = f"{address}\n" if "\n" in text else f"{address} "
