@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
+from pyredis_cluster.client.protocol.catalog import lacks_catalog, may_edit_catalog
 from pyredis_cluster.client.protocol.error_texts import UNKNOWN_COMMAND
 from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
 from pyredis_cluster.client.protocol.resp import Argument, encode_command, to_args
@@ -118,6 +119,16 @@ class Session(Closeable):
             self._move(*target, asking=reply.data.startswith(b"ASK "))
             reply = self._exchange(args)
         return reply
+
+    def run_in_catalog(self, args: Sequence[bytes]) -> Reply | None:
+        """Run a command that is meant for all nodes as a change of the catalog, or return None if it is not one."""
+        self.connect()
+        if self.is_standalone or not may_edit_catalog(args):
+            return None
+        covers = self._exchange([b"CATALOG", b"COVERS", *args])
+        if covers.is_error:
+            return None if lacks_catalog(ResponseError(covers.text)) else covers
+        return self._exchange([b"CATALOG", b"RUN", *args]) if covers.data == b"1" else None
 
     def ask(self, address: Address, args: Sequence[bytes], node_id: str | None = None) -> Reply:
         """Run a command on one node, on a new connection with this session's user, RESP version and database.

@@ -6,8 +6,11 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
+import redis
+from pyredis_cluster import ClusterClient
 from pyredis_cluster.local.directory import CATALOG_NAME, DEFAULT_DIRECTORY
 from pyredis_cluster.local.launcher import LaunchedCluster
+from pyredis_cluster.local.ports import GATEWAY_PORT_OFFSET
 from pyredis_cluster.testing import LocalCluster
 
 from tests.support.processes import Processes, free_port, wait_until
@@ -41,6 +44,47 @@ def test_settings_reach_new_nodes_and_survive_a_restart() -> None:
     ]
     assert "unset on 3 of 3 nodes" in succeed("config", "unset", "MaxMemory")
     assert succeed("config", "get", "maxmemory") == "maxmemory 52428800\n"
+
+
+def test_broadcasts_of_the_client_and_the_shell_reach_new_nodes_and_survive_a_restart() -> None:
+    create("--nodes", 2, "--set", "user=one on", "--set", "user=two on", "--set", "user=three on")
+    with ClusterClient("127.0.0.1", LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port) as client:
+        assert client.pipeline().acl_deluser("one").config_set("hz", 20).execute() == [1, True]
+        assert client.config_set("maxmemory", "1gb", target_nodes="all")
+        assert client.config_set("availability-zone", "a")
+        assert {*client.execute_command("ACL DELUSER", "two", target_nodes="all").values()} == {1}
+    assert succeed("call", "--all", "acl", "deluser", "three").count("(integer) 1") == 2
+    assert succeed("call", "--all", "config", "set", "availability-zone", "b").count("OK") == 2
+    succeed("add-node", "--replica", "--port", free_port())
+    succeed("restart")
+    assert "1 user, the same on 3 nodes" in succeed("acl", "check")
+    assert succeed("config", "get", "hz", "maxmemory") == f"hz 20\nmaxmemory {1 << 30}\n"
+
+
+def test_acl_load_through_the_gateway_lasts_and_spares_its_caller() -> None:
+    path, default = Path("users.acl").absolute(), "user default on nopass ~* &* +@all\n"
+    path.write_text(f"{default}user ops on >0 ~* +@all\nuser leaver on")
+    create("--nodes", 2, "--set", f"aclfile={path}")
+    port = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port + GATEWAY_PORT_OFFSET
+    with redis.Redis(port=port, username="ops", password="0", single_connection_client=True) as client:
+        path.write_text(f"{default}user ops on >1 ~* +@all\nuser leaver on")
+        assert client.acl_load() and client.mset({"a": 1}) and client.mset({"b": 1})
+        assert succeed("call", "catalog", "get").strip() == ""
+        assert client.acl_setuser("app")
+        path.write_text(f"{default}user ops on >2 ~* +@all")
+        assert client.acl_load() and client.exists("a", "b") == 2
+    succeed("restart")
+    assert "2 users, the same on 2 nodes" in succeed("acl", "check")
+
+
+def test_tool_reports_a_change_that_replaces_its_own_password() -> None:
+    create("--nodes", 2, "--password", "old")
+    users = "\ufeff# Staff\nuser ops on {} ~* &* +@all -trimslots\n"
+    apply_users(users.format(">0"))
+    for old, rule in enumerate([">1", f"#{sha256(b'2').hexdigest()}"]):
+        assert "set on 2 of 2 nodes" in apply_users(users.format(rule), "--user", "ops", "--password", old)
+    assert "is empty" in run("acl", "apply", "-", answer="# Nobody\n").output
+    assert "users:3" in run("acl", "apply", "-", answer="# One\n\nuser app -flushal").output
 
 
 def test_stopped_node_gets_revocations_and_passwords() -> None:
