@@ -188,8 +188,8 @@ def catalog_covers(server: DataNode, client: Client, args: list[bytes]) -> bytes
     Returns 1 if CATALOG RUN takes a command, and 0 if each node has to run the command for itself.
     Complexity: O(N) where N is the number of arguments
     """
-    inner = _resolve_inner(server, client, args)
-    return integer(is_covered(_find_service(server, client).catalog, client.config, inner, args[2:]))
+    service, inner = _find_service(server, client), _resolve_inner(server, client, args)
+    return integer(is_covered(service.catalog, client.config, inner, args[2:]))
 
 
 @node_command("catalog|run", arity=-3, flags=f"{_CHANGE} no_auth", since="9.0.0", group="server")
@@ -199,7 +199,7 @@ def catalog_run(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Runs ACL SETUSER, ACL DELUSER, ACL LOAD or CONFIG SET for all present and future nodes, and returns its reply.
     Complexity: O(N) where N is the size of the catalog
     """
-    inner, service = _resolve_inner(server, client, args), _find_service(server, client)
+    service, inner = _find_service(server, client), _resolve_inner(server, client, args)
     if not is_covered(service.catalog, client.config, inner, args[2:]):
         raise CommandError(f"The catalog cannot hold this '{inner.name}' command. Send it to each node")
     members = len(server.cluster.core.nodes)

@@ -22,6 +22,7 @@ from ...networking.outgoing import Connector, DisconnectReason
 from ...protocol.errors import CommandError
 from ...protocol.reply import encode_message
 from ...storage.keyspace.slots import key_slot
+from ..acl.users import node_credentials
 from ..blocking import Blocking
 from ..client import Client
 from .channels import PubSub, Topic
@@ -59,7 +60,9 @@ class Feed(Link):
         self._peers = peers
         self._unacked_versions: deque[int] = deque()
         """The versions that were sent but not yet acknowledged."""
-        self._last_request_ms = 0
+        self._last_request_ms = self._next_login_ms = 0
+        self._login = node_credentials(peers.connector.config)
+        self._unanswered_login: tuple[bytes, bytes] | None = None
         tls = peers.connector.config.tls_cluster
         address = node.known_ip, node.record.client_port(tls)
         super().__init__(peers.connector, address, tls=tls, reply_max_bytes=math.inf)
@@ -80,6 +83,14 @@ class Feed(Link):
         words = [*me, slot_set.encode(peers.wanted), b"%d" % peers.received[self.node_id]]
         self.connection.send(encode_command([b"CLUSTER", b"SYNCCHANNELS", *words]))
 
+    def _renew_login(self) -> None:
+        """Follow a change of `masterauth`, so that removing the old password does not cut off the messages."""
+        login, now_ms = node_credentials(self._peers.connector.config), self._peers.clock.monotonic_ms
+        is_due = self.connection.connected and self._unanswered_login is None and now_ms >= self._next_login_ms
+        if login != self._login and login[1] and is_due:
+            self._unanswered_login, self._next_login_ms = login, now_ms + HEARTBEAT_INTERVAL_MS
+            self.connection.send(encode_command([b"AUTH", *login]))
+
     def on_replies(self, replies: list[object]) -> None:
         peers = self._peers
         for reply in replies:
@@ -90,12 +101,17 @@ class Feed(Link):
                 self.acked_version = self._unacked_versions.popleft()
                 self.is_late = False
                 peers.blocking.check_conditions()
+            elif self._unanswered_login is not None:
+                if reply == b"OK":  # Otherwise the node may not have the new password yet.
+                    self._login = self._unanswered_login
+                self._unanswered_login = None
             else:
                 self.connection.disconnect(detail=f"request rejected: {reply!r}")
                 return
 
     def cron(self) -> None:
         """Send a heartbeat and time out a silent connection, or an attempt to connect to a node's former address."""
+        self._renew_login()
         self.send_request()
         if self._unacked_versions or not self.connection.connected:
             self.connection.expire(int(self._peers.core.clock.stretch_ms(SILENCE_TIMEOUT_MS)))

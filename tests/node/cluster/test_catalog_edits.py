@@ -8,7 +8,9 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.errors import NodeRefused, NodeUnreachable, OperatorError
 from pyredis_cluster.gossip.model.slots import key_slot
+from pyredis_cluster.node.execution.acl.user import hash_password
 
+from tests.simulator.nodes.script import wait_for
 from tests.simulator.nodes.world import GATEWAY_PORT, World
 from tests.support.simulated import simulated
 
@@ -136,6 +138,20 @@ def test_replication_follows_a_rotation_of_the_nodes_password(world: World, is_s
     for connection in leaked:
         with pytest.raises(OperatorError):
             connection.call("PING")
+
+
+@cluster
+def test_subscriber_misses_no_message_while_the_nodes_password_rotates(world: World) -> None:
+    first, last = world.data_nodes[0], world.data_nodes[-1]
+    first.call(*RUN, "ACL", "SETUSER", "app", "on", ">pw", "&*", "+@pubsub")
+    (subscriber := log_in(world, last, "app", "pw")).call("SUBSCRIBE", "news")
+    first.call(*RUN, "ACL", "SETUSER", "default", ">new")
+    world.access = replace(world.access, password="new")
+    [link] = (each.client for each in first.data.pubsub.peers._listeners.values())
+    wait_for(world, lambda: link.login.password_hashes == (hash_password(b"new"),))
+    admin = log_in(world, first, "default", "new")
+    assert ask(admin, "CATALOG RUN ACL SETUSER default <old", "PUBLISH news hello") == [b"OK", 0]
+    assert subscriber.call("PING") == [b"message", b"news", b"hello"]
 
 
 @simulated(topology="cluster", directives={"cluster-secret": '""', "cluster-allow-insecure-bus": "yes"})

@@ -14,8 +14,8 @@ from .wire import Frame
 # docs/guides/gateway.md shows this table.
 ALLOWED = {
     "Unsupported": "`SYNC`, `PSYNC`, `REPLCONF`, `REPLICAOF`, `SLAVEOF`, `FAILOVER`, `SHUTDOWN`, `MIGRATE`, "
-    "`RESTORE-ASKING`, `SWAPDB` and `CONFIG SET` of a node's addresses or paths return an error and abort an "
-    "enclosing transaction. So do the cluster commands.",
+    "`RESTORE-ASKING`, `SWAPDB` and `CONFIG SET` of a node's addresses, paths, zone or TLS return an error and abort "
+    "an enclosing transaction. So do the cluster commands.",
     "Transactions": "Inside `MULTI`, a command that concerns the connection (such as `SELECT`, `AUTH`, `CLIENT`, "
     "`SUBSCRIBE`, `WAIT`) or several nodes (such as `FLUSHALL`, `CONFIG SET`, or `KEYS` in a sharded database) returns "
     "an error and aborts the transaction. `OOM` and `BUSY` are reported by `EXEC`, not while queueing. "
@@ -39,7 +39,7 @@ ALLOWED = {
     "Pushes": "Messages and invalidations from different nodes, or caused by another connection, arrive "
     "asynchronously. A flush sends one invalidation for each shard that the client has used.",
     "Changed passwords": "If the nodes cannot log in to each other (`masterauth` is invalid), a client is "
-    "disconnected when it first uses a node after its password has changed, or after it has "
+    "disconnected when it first uses a node after changing its own password, or after it has "
     "lost the permission for state that it set earlier (such as `SELECT`).",
 }
 
