@@ -468,7 +468,12 @@ def get_keys_in_slot(server: DataNode, client: Client, args: list[bytes]) -> byt
     slot, count = parse_integer(args[2]), parse_integer(args[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("Invalid slot or number of keys")
-    return bulk_array([*islice(readable_keys(client, client.db.keys_in_slot(slot)), count)])
+    keys = client.db.keys_in_slot(slot)
+    names = [*islice(readable_keys(client, keys), count)]
+    if count and len(keys) and not names and slot in server.cluster.core.slot_map.migrating:
+        # A tool would take the empty list to mean that it has moved all keys, and give the slot away.
+        raise CommandError("No permissions to access the remaining keys of the migrating slot", "NOPERM")
+    return bulk_array(names)
 
 
 @node_command("cluster|help", arity=2, flags="loading stale", since="5.0.0", group=GROUP)

@@ -134,17 +134,18 @@ class Users:
         # The rest of a deleted user's transaction has no permissions, not those of the default user.
         updates = {self._by_name.pop(name): self._create_user(name) for name in deleted}
         updates |= {user: each for each in changed if (user := self._by_name.setdefault(each.name, each)) is not each}
+        new_rules = {user.name: rules for user, rules in updates.items()}
         for client in [each for each in self._clients.values() if each.tracking is not None]:
-            if rules := updates.get(client.user):
-                client.prepare_tracking_for(rules)
+            if client.user.name in new_rules:
+                client.prepare_tracking_for(new_rules[client.user.name])
         for user, rules in updates.items():
             user.adopt_rules(rules)
         if self.default in updates and not self.default.needs_password:
             self._config.requirepass = ""  # CONFIG REWRITE must not write a file that contradicts itself.
         for client in [*self._clients.values()] if updates else ():
             self._review_login(client)
-            if client.login is not None and (user := self.get(client.user.name)) in updates:
-                self._close_forbidden_feeds(client, user)
+            if client.login is not None and client.user.name in new_rules:
+                self._close_forbidden_feeds(client, new_rules[client.user.name])
 
     def _create_user(self, name: bytes) -> User:
         return User(name, self._table, all_channels=self._all_channels)

@@ -44,6 +44,7 @@ def test_limit_applies_to_the_sum_of_a_split_read(gateway: Deployment) -> None:
 
 def test_hard_limit_applies_to_the_sum_of_a_keyspace_read(gateway: Deployment) -> None:
     client = gateway.connect(*(f"SET {{{tag}}}{number}{'x' * 10_000} 1" for tag in "ab" for number in range(8)))
-    gateway.connect("CONFIG SET client-output-buffer-limit 'normal 120kb 0 0'")
+    for node in (gateway.near, gateway.far):  # The catalog takes no limit that is this low.
+        node.call("CONFIG", "SET", "client-output-buffer-limit", "normal 120kb 0 0")
     assert len(client.call("KEYS {a}*")) == 8
     assert client.call("KEYS *") == CLOSED
