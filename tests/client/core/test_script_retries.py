@@ -68,7 +68,8 @@ def test_script_follows_ask(client: Any, cluster: Any) -> None:
 
 @pytest.mark.parametrize("rule", ["-@transaction", "-exec", "-script"])
 def test_script_runs_once_for_a_restricted_user(client: Any, cluster: Any, rule: str) -> None:
-    client.execute_command("ACL SETUSER", "limited", "on", ">secret", "~*", "+@all", rule)
+    nodes = client.get_nodes()  # Without a cluster secret, the catalog takes no users.
+    client.execute_command("ACL SETUSER", "limited", "on", ">secret", "~*", "+@all", rule, target_nodes=nodes)
     try:
         with ClusterClient(startup_nodes=cluster.addresses, username="limited", password="secret") as limited:
             script = limited.register_script(INCR)
@@ -77,7 +78,7 @@ def test_script_runs_once_for_a_restricted_user(client: Any, cluster: Any, rule:
                 limited.eval(INCR_THEN_FAIL, 1, "a", "TRYAGAIN x")
         assert client.get("a") == b"3"
     finally:
-        client.acl_deluser("limited")
+        client.acl_deluser("limited", target_nodes=nodes)
 
 
 def test_script_can_delete_over_maxmemory(client: Any) -> None:

@@ -163,8 +163,7 @@ def test_acl_user_has_only_its_own_rights(login_api: Api, cluster: LocalCluster)
     assert "NOPERM" in run(viewer, "GET key:1")
     assert "NOPERM" in run(viewer, "SET public:1 x")
     assert viewer.post("key", key="key:1", database=0)[0] == 409
-    [hidden] = viewer.call("scan", cursor="0", pattern="key:1", database=0)["keys"]
-    assert hidden == {"key": '"key:1"', "type": None, "ttl_ms": None}
+    assert viewer.call("scan", cursor="0", pattern="key:1", database=0)["keys"] == []
     assert viewer.call("slow-commands")["rows"] == []
     assert {row["key"] for row in viewer.call("big-keys")["rows"]} <= {'"public:1"'}
     node_id = viewer.nodes()[cluster.nodes[0].port]["node_id"]

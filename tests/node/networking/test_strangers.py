@@ -43,8 +43,7 @@ def node() -> Iterator[InProcessNode]:
     with in_process_node() as node:
         node.server.reactor.update_clock = lambda: None
         node.server.clock.freeze(node.server.clock.unix_ms)
-        node.server.config.requirepass = "right"
-        node.server.users.set_default_password()
+        assert node.exchange(b"CONFIG SET requirepass right\r\n") == b"+OK\r\n"
         yield node
 
 
