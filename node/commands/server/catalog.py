@@ -181,7 +181,7 @@ def _resolve_inner(server: DataNode, client: Client, args: list[bytes]) -> Comma
     return inner
 
 
-@node_command("catalog|covers", arity=-3, flags=f"{_READ} no_auth", since="9.0.0", group="server")
+@node_command("catalog|covers", arity=-3, flags=f"{_CHANGE} no_auth", since="9.0.0", group="server")
 def catalog_covers(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CATALOG COVERS command [arg [arg ...]] -> integer
 
