@@ -129,7 +129,7 @@ def test_value_changes_only_when_it_is_set(node: Node) -> None:
 @pytest.mark.parametrize("command", ["TALLY.ADD", "TALLY.ADD-IN-PLACE"])
 def test_write_fails_watch_and_emits_its_event(node: Node, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     events: list[bytes] = []
-    recorder = type("Recorder", (), {"publish": lambda self, channel, message: events.append(message)})
+    recorder = type("Recorder", (), {"publish": lambda self, channel, message, subject: events.append(message)})
     monkeypatch.setattr(node.server.keyspace_events, "_pubsub", recorder())
     node.ask("CONFIG", "SET", "notify-keyspace-events", "Kd")
     for _ in range(2):

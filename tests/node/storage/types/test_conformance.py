@@ -114,7 +114,7 @@ def test_event_class_enables_its_events(
     node: Node, value_type: ValueType[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channels: list[bytes] = []
-    recorder = type("Recorder", (), {"publish": lambda self, channel, message: channels.append(channel)})
+    recorder = type("Recorder", (), {"publish": lambda self, channel, message, subject: channels.append(channel)})
     monkeypatch.setattr(node.server.keyspace_events, "_pubsub", recorder())
     grow(node, value_type, 0)
     for letter in ("x", value_type.event_class):
