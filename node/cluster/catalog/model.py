@@ -23,6 +23,8 @@ HISTORY_MAX: Final = 128
 
 USERS: Final = "users"
 """The key `(USERS,)` has all users, as the lines of ACL LIST."""
+EDITED: Final = "edited"
+"""`(EDITED,)` is written with the users if only some change. It has their previous version, and then those names."""
 REVOKED: Final = "revoked"
 """`(REVOKED,)` has the digests of the revoked logins and permissions, the oldest first."""
 EVICTION: Final = "eviction"
@@ -99,6 +101,11 @@ class Catalog(NamedTuple):
             entries = {key: entry for key, entry in self.entries.items() if (key[0] == METADATA) == is_metadata}
             if len(pack(entries)) > SIZE_MAX_BYTES:
                 raise CommandError(f"The catalog is limited to {SIZE_MAX_BYTES} bytes of {part}")
+
+    def find_change_id(self, version: int) -> int | None:
+        """Return the ID of the change that made a version, if the history still has it."""
+        age = self.stamp.version - version
+        return [*self.history][-1 - age] if age < len(self.history) else None
 
     def version_of(self, *key: object) -> int:
         """Return the version that wrote an entry, or 0 if there is none."""

@@ -5,10 +5,12 @@ from typing import TYPE_CHECKING, Final
 
 from ...execution.acl.users import node_credentials
 from ...execution.client import CLIENT_BLOCKED, CLIENT_CLOSING, CLIENT_FORWARDING, Client
+from ...execution.command import Command
 from ...execution.connection import TIME_SLICE_OUTPUT_BYTES, Connection
 from ...host.logging import user_data
 from ...protocol.errors import CommandError, as_text
 from ...protocol.reply import LARGE_REPLY_BYTES, RESP2
+from ..catalog.edits import is_covered
 from .effects import Batch, Disconnect, Wait
 from .protocol import Args, Frame, Handshake, control
 from .session import Session
@@ -57,9 +59,10 @@ class Frontend:
         self._size_error: CommandError | None = None
         """Set once those replies are too large. The rest is discarded, which keeps the upstream connections usable."""
 
-    @property
-    def is_broadcasting(self) -> bool:
-        return self.session.is_broadcasting
+    def is_running_through(self, client: Client) -> bool:
+        """Return whether another client of this node is the upstream connection that runs this client's command."""
+        upstream = self._upstreams.get(self._topology.own_id)
+        return upstream is not None and upstream.remote_id == client.id
 
     # Running the session
 
@@ -206,6 +209,9 @@ class Frontend:
                 upstream.send_controls(controls)
             else:
                 upstream.abort()  # Its handshake may carry the previous identity.
+
+    def is_for_catalog(self, command: Command, args: Args) -> bool:
+        return is_covered(self._gateway.catalog.catalog, self._client.config, command, args)
 
     def connected_nodes(self) -> list[str]:
         return [*self._upstreams]

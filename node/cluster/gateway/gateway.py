@@ -19,6 +19,7 @@ from ...execution.pubsub.tracking import Tracking
 from ...modules.loader import Modules
 from ...networking.outgoing import Address, Connector
 from ...networking.reactor import Reactor
+from ..catalog.service import CatalogService
 from ..cluster import Cluster
 from .frontend import Frontend
 from .routes import Routes
@@ -34,6 +35,10 @@ class ClusterTopology:
     def __init__(self, core: ClusterCore, config: Config) -> None:
         self._core = core
         self._config = config
+
+    @property
+    def own_id(self) -> str:
+        return self._core.myself.id
 
     def owner(self, slot: int) -> str:
         owner = self._core.slot_map.owners[slot]
@@ -89,6 +94,7 @@ class Gateway:
     tracking: Tracking
     eviction: Eviction
     modules: Modules
+    catalog: CatalogService
 
     def __post_init__(self) -> None:
         self.topology = ClusterTopology(self.cluster.core, self.context.config)
