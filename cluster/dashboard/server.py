@@ -1,6 +1,7 @@
 """Serve the dashboard with Hypercorn."""
 
 import ipaddress
+import logging
 import signal
 import socket
 from collections.abc import Awaitable, Callable
@@ -106,13 +107,14 @@ async def _serve(
 async def _serve_http(app: ASGIApp, config: Config, listener: socket.socket) -> None:
     """Accept connections for Hypercorn, whose own `serve` cannot limit them."""
     certificate = ReloadingContext(config.create_ssl_context, config.certfile, config.keyfile)
+    # Hypercorn takes some malformed requests for bugs of its own, so a stranger could fill the log with tracebacks.
+    logging.getLogger("hypercorn.error").addFilter(lambda record: "within Hypercorn" not in str(record.msg))
     context, wrapped = WorkerContext(None), ASGIWrapper(cast("Any", app))
 
     async def handle(stream: Any) -> None:
         if (tls := certificate.get()) is not None:
             stream = trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
-        # Hypercorn logs the application's errors, but raises for some malformed requests, which would stop the server.
-        with suppress(Exception):
+        with suppress(Exception):  # One connection's failure must not stop the server.
             await TCPServer(wrapped, config, context, {}, stream).run()
 
     await _serve_fairly(trio.socket.from_stdlib_socket(listener), handle)

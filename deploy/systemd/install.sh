@@ -9,7 +9,7 @@ units=$(python3 - "$host" <<'END'
 import pathlib, socket, sys, tomllib
 
 host = sys.argv[1]
-nodes = tomllib.loads(pathlib.Path("deployment/etc/cluster.toml").read_text())["nodes"]
+nodes = tomllib.loads(pathlib.Path("deployment/etc/cluster.toml").read_text("utf-8-sig"))["nodes"]
 ports = [node.removeprefix(f"{host}:") for node in nodes if node.startswith(f"{host}:")]
 if not ports:
     sys.exit(f"cluster.toml lists no node on {host}")

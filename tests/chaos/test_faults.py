@@ -32,6 +32,7 @@ def count_chaos_keys(arena: Arena) -> int:
         return sum(len(primary.connection.call("KEYS", "chaos:*")) for primary in topology.primaries)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("name", "outage_max_s"),
     [

@@ -120,6 +120,7 @@ def sweep(servers: Any, scenario: Scenario, kind: str, **options: Any) -> None:
     assert sweep_faults(lambda faults: trio.run(run, faults), servers, hold_s=0.3, **options).tried
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("scenario", "kind"), CASES)
 def test_on_a_server(redis_node: Any, scenario: Scenario, kind: str) -> None:
     sweep(redis_node, scenario, kind, faults=["unreachable", "lose-reply", "server"])

@@ -151,6 +151,7 @@ def cause_fault(cluster: LocalCluster, fault: str, rng: random.Random) -> None:
     cluster.wait_until_ok()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 10))])
 def test_queries_are_exact_during_writes_expiry_and_faults(seed: int) -> None:

@@ -219,6 +219,7 @@ def rdb(module_processes: Processes) -> bytes:
     return bytes((node.directory / "dump.rdb").read_bytes())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("damage", "text"),
     [

@@ -9,7 +9,7 @@ from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from ...config.config import Config, ConfigFileError
-from ...config.kinds import Flags
+from ...config.kinds import Automatic, Flags
 from ...config.table import SECRET_LINES
 from ...execution.acl.file import read_lines
 from ...execution.acl.rules import has_blanks
@@ -105,7 +105,8 @@ class SharedSettings:
         if value is not None:
             config.set(config.parse_shared({name: value}), loading=is_loading)
         elif name in self._own_values.keys() & config.table and Flags.SENSITIVE not in config.table[name].flags:
-            config.set({name: self.own_text(name)}, loading=is_loading)
+            is_automatic = isinstance(self._own_values[name], Automatic)
+            config.set({name: "auto" if is_automatic else self.own_text(name)}, loading=is_loading)
 
     def own_text(self, name: str) -> str:
         """Return the value that a setting has on this node once the catalog drops it."""

@@ -1,4 +1,4 @@
-"""The commands and categories of Redis, Valkey and their modules that this server lacks.
+"""The commands and categories that this server lacks, but that Redis, Valkey or an earlier release has.
 
 An ACL rule may name them, so that a file from such a server loads. Any other unknown name is an error, because a
 mistyped `-flushal` would leave FLUSHALL allowed.
@@ -15,7 +15,7 @@ _NAMES: Final = b"""
     trimslots zmove zmovemember
     phdel phget phgetall phmget phmset phpathcount phpathdel phpathexists phpathscan phprefixes phscan phset
     acl|delrole acl|digest acl|getrole acl|roles acl|setrole client|capa client|import-source cluster|flushslot
-    config|info sentinel
+    config|info metadata|offer metadata|versions sentinel
     bf.load cf.compact cf.debug json.numpowby
     ts.nrange ts.nrevrange ts.querylabels ts.read timeseries.clusterset timeseries.refreshcluster
     ft.add ft.config ft.del ft.debug ft.dictadd ft.dictdel ft.dictdump ft.drop ft.get ft.mget ft.profile ft.safeadd

@@ -63,6 +63,7 @@ def open_ring(driver: Driver, urls: list[str], timeout_s: float) -> Any:
     return Awaited(driver.opened[-1], driver.call)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("servers", [1, 2])
 async def test_reply_that_keeps_arriving_outlasts_the_socket_timeout(driver: Driver, servers: int) -> None:
     with trickling_server("a", PIECES) as first, trickling_server("b", PIECES) as second:

@@ -82,6 +82,7 @@ async def check_policies(client: Any, timeout: float) -> None:
     assert writes == ["open"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("kind", CLIENTS)
 def test_a_frozen_server_is_an_outage_until_it_thaws(one_shard: LocalCluster, kind: str) -> None:
@@ -148,6 +149,7 @@ async def gather(kind: str, call: Callable[[], Any], callers: int) -> list[Any]:
     return results
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "kind", [kind if kind == "bundled-asyncio" else pytest.param(kind, marks=pytest.mark.system) for kind in CLIENTS]
 )

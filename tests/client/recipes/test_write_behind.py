@@ -27,6 +27,7 @@ def make_overdue(client: redis.Redis) -> None:
             client.xclaim(STREAM, "writers", "worker", 0, [message["message_id"]], idle=HOUR_S * 1000, justid=True)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("can_stall", [False, True], ids=["prompt writers", "stalling writers"])
 def test_no_interleaving_loses_or_reorders_a_value(

@@ -232,6 +232,7 @@ def test_restore_keeps_a_key_that_a_client_writes_meanwhile(
             node.call("FLUSHALL")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("key", ["key", "{tag}key", "{}key", "k{ey", "k" * 1020, "k" * 2000], ids=lambda key: key[:8])
 def test_large_collection_appears_complete_or_not_at_all(tmp_path: Path, key: str) -> None:

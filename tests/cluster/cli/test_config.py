@@ -145,6 +145,7 @@ def test_sync_cluster_without_config_files_survives_a_crash(processes: Processes
     assert succeed("config", "get", "appendfsync", "min-sync-replicas", *where).split()[1::2] == ["always", "1"]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("password", "own"), [("old", ""), ("new", ""), ("new", "old"), ("old", "other")])
 def test_node_that_is_added_by_address_gets_the_catalog(processes: Processes, password: str, own: str) -> None:
     first = processes.node(cluster_enabled="yes", cluster_secret="s", availability_zone="a")

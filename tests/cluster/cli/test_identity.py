@@ -39,6 +39,7 @@ def read_pids() -> dict[str, list[int | None]]:
     return {Path(each["directory"]).name: [node["pid"] for node in each["nodes"]] for each in clusters}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_running", [False, pytest.param(True, marks=pytest.mark.system)])
 def test_renamed_project_starts_with_its_data(tmp_path: Path, is_running: bool) -> None:
     (old := tmp_path / "old").mkdir()

@@ -327,6 +327,7 @@ def test_promoted_replica_keeps_the_keys_of_a_step() -> None:
         assert replica.dbsize() > 395
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("flags", [(), ("--allow-eviction",)])
 def test_replica_that_was_down_during_a_step_shrinks_only_with_the_flag(flags: tuple[str, ...]) -> None:
     primary, replica = fill_cache("--nodes", 3, "--replicas", 2)[:2]

@@ -67,6 +67,7 @@ def test_node_that_cannot_save_is_left_running(cluster: LaunchedCluster, command
     assert run(command, "--dir", cluster.directory).exit_code == 0
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("command", "has_pid_file"), [("stop", True), ("restart", True), ("stop", False)])
 def test_node_that_dies_during_shutdown_is_reported(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, command: str, has_pid_file: bool
@@ -220,6 +221,7 @@ def test_restart_that_cannot_stop_one_node_starts_the_others_again(cluster: Laun
     assert all(node.alive for node in LaunchedCluster.load(cluster.directory).nodes)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("step", "size"), [("_complete_catalog", 1), ("invite", 2), ("describe_unready", 2)])
 def test_interrupted_add_node_keeps_only_a_node_that_may_have_joined(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, step: str, size: int
@@ -248,6 +250,7 @@ def test_interrupted_del_node_finishes(cluster: LaunchedCluster, monkeypatch: py
     assert len(LaunchedCluster.load(cluster.directory).nodes) == 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("layout", "setting"),
     [
@@ -342,6 +345,7 @@ def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple
         LaunchedCluster.load(cluster.directory).destroy()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path, is_frozen: bool) -> None:
     where = ("--dir", tmp_path / "cluster")

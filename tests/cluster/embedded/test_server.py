@@ -250,6 +250,7 @@ def closed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return server.directory
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("name", "damage"),
     [

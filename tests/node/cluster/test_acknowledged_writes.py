@@ -512,6 +512,7 @@ def test_busy_primary_keeps_its_role_and_acknowledges(processes: Processes) -> N
     assert info(shard.replica)["cluster_stats_elections"] == "0"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("command", [("DEBUG", "SLEEP", 3), ("EVAL", INCR_AND_SPIN, 1, KEY, 3000)], ids=lambda c: c[0])
 def test_replaced_primary_does_not_acknowledge(processes: Processes, command: tuple[str | int, ...]) -> None:
     shard = Shard(processes, cluster_busy_timeout=str(NODE_TIMEOUT_MS + 500))

@@ -380,6 +380,7 @@ def test_remedy_for_a_lost_shard_works_beside_a_witness(processes: SimulatedProc
     increment(primary)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_undone", [False, True])
 @pytest.mark.parametrize(
     ("left", "number"), [("nothing", signal.SIGKILL), ("dump.rdb", signal.SIGKILL), ("appendonlydir/*", signal.SIGTERM)]
@@ -420,6 +421,7 @@ def test_stale_replica_does_not_replace_the_only_member_that_starts_without_its_
     assert leader.call("GET", KEY) == (b"3" if is_undone else b"2")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_undone", [False, True])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 @pytest.mark.parametrize("found", ["nothing", "dump.rdb", "appendonlydir/*"])
@@ -456,6 +458,7 @@ def test_shard_in_sync_mode_does_not_serve_if_all_members_start_without_their_fi
     assert (primary if is_primary(primary) else replica).call("GET", KEY) == (b"1" if is_undone else None)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 @pytest.mark.parametrize("remedy", ["undo", "promote the replica", "accept the old files"])
 @pytest.mark.parametrize("restored", [1, 2])
@@ -496,6 +499,7 @@ def test_primary_whose_whole_volume_is_rolled_back_learns_its_final_position_fro
     assert (primary if is_primary(primary) else replica).call("GET", KEY) == b"%d" % expected
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 @pytest.mark.parametrize("is_replica_stale", [False, True])
 @in_virtual_time
@@ -529,6 +533,7 @@ def test_member_of_the_in_sync_set_leads_only_if_it_has_reached_the_final_positi
     assert leader.call("GET", KEY) == b"2"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "settings",
     [(), ("aof-checksum", "no"), ("aof-use-rdb-preamble", "no"), ("appendfsync", "no"), ("appendonly", "no")],

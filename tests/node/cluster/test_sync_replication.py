@@ -229,6 +229,7 @@ def test_busy_script_does_not_release_the_reply_of_the_one_before(processes: Pro
             assert all(sock.recv(1) == b"-" for sock in select(clients, [], [], 0)[0])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("replicas", [1, 2])
 @pytest.mark.parametrize("fault", ["kill", "kill and restart", "isolate", "failover"])
 def test_every_acknowledged_write_survives(processes: Processes, replicas: int, fault: str) -> None:
@@ -280,6 +281,7 @@ def test_override_promotes_a_replica_that_is_out_of_sync(processes: SimulatedPro
     wait_until(lambda: state(shard.replica) == "leader", "the replica leads")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("emptied", ["primary", "replica"])
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 @in_virtual_time

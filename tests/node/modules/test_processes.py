@@ -237,6 +237,7 @@ def test_older_version_does_not_skip_a_write_in_the_aof(
         wait_until(lambda: not node.is_responding(), "the node exits")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.allow_internal_errors("not in range")
 @pytest.mark.parametrize("preamble", ["yes", "no"])
 @pytest.mark.parametrize("command", ["TALLY.ADD", "TALLY.ADD-IN-PLACE"])

@@ -32,6 +32,7 @@ def test_port_in_use_leaves_no_file(tmp_path: Path, directive: str) -> None:
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("cluster", ["no", "yes"])
 @pytest.mark.parametrize("appendonly", ["no", "yes"])
 @pytest.mark.parametrize("old_locks", [[], ["dump.rdb.lock"]])

@@ -225,6 +225,7 @@ def test_script_on_an_unreleased_slot_gets_a_retryable_error(lab: Lab, in_transa
     lab.assert_sound()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("side", ["source", "target"])
 @pytest.mark.parametrize("delay", ["rdb-key-save-delay", "key-load-delay"])
 def test_slots_move_while_a_replica_is_in_a_full_sync(lab: Lab, side: str, delay: str) -> None:

@@ -103,6 +103,7 @@ def assert_all_keys_are_served(source: ServerProcess, target: ServerProcess) -> 
             assert link.pipeline([("ASKING",), ("GET", key)])[1] == key
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("side", ["source", "target"])
 @pytest.mark.parametrize("learned_from", ["stream", "full sync", "rdb", "aof"])
 def test_promoted_replica_continues_the_migration(processes: Processes, side: str, learned_from: str) -> None:

@@ -49,6 +49,7 @@ CASES: dict[str, tuple[str, Write]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("case", sorted(CASES))
 def test_evicted_share_is_near_the_excess(processes: Processes, case: str) -> None:
     def is_settled() -> bool:

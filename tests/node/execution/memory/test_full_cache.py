@@ -41,6 +41,7 @@ WRITES: dict[str, Callable[[redis.Redis], object]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("way", WRITES)
 def test_value_larger_than_the_limit_is_rejected(cache: redis.Redis, way: str) -> None:
     with pytest.raises(redis.OutOfMemoryError):

@@ -9,6 +9,9 @@ from typing import Any
 import pytest
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
+from pyredis_cluster.node.cluster.catalog.model import SETTING, Catalog, Entry
+from pyredis_cluster.node.cluster.catalog.settings import SharedSettings
+from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.rewrite import rewrite
 from pyredis_cluster.node.host import platform
 from pyredis_cluster.node.host.platform import _linux
@@ -66,6 +69,18 @@ def test_defaults_follow_a_resize_but_chosen_values_do_not(node: Any, monkeypatc
     assert resize() == resize(1 << 40) == [0, 0]
 
 
+def test_default_returns_when_the_catalog_drops_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(platform, "read_memory_limits", lambda: [200 * MB])
+    limits = container.ContainerLimits(config := Config())
+    settings = SharedSettings(config, Catalog(entries={(SETTING, "maxmemory"): Entry(version=1, value=b"5mb")}))
+    limits.cron()
+    assert config.maxmemory == 5 * MB
+    monkeypatch.setattr(platform, "read_memory_limits", lambda: [1024 * MB])
+    settings.apply(Catalog(), is_loading=False)
+    container.ContainerLimits(config)
+    assert config.maxmemory == 480 * MB
+
+
 def start_limited(processes: Processes, limit_mb: int, **options: str) -> ServerProcess:
     """Start a node that reads this limit. The kernel does not enforce it, so a test checks the peak instead."""
     code = (
@@ -93,7 +108,8 @@ def test_full_node_rejects_writes_within_its_limit_and_evicts_nothing(processes:
     assert read_peak_mb(node) < 200
 
 
-@pytest.mark.parametrize("request_mb", [450, 100])
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("request_mb", [100, 450])
 @pytest.mark.parametrize("is_pipeline", [False, True])
 def test_slow_readers_keep_a_full_node_within_the_charts_limits(
     processes: Processes, is_pipeline: bool, request_mb: int
