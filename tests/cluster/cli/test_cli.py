@@ -70,7 +70,7 @@ def test_without_a_cluster_the_message_says_how_to_make_one(tmp_path: Path) -> N
         (("create", "--set", "maxmemory=much"), "--set: cannot set 'maxmemory': argument must be a memory value"),
         (("create", "--set", "search.timeot=1"), "Did you mean 'search.timeout'?"),
         (("create", "--set", "search-timeout=soon"), "--set: cannot set 'search-timeout'"),
-        (("create", "--set", "mptcp=yes"), "'mptcp' is not supported"),
+        (("create", "--set", "import-mode=yes"), "'import-mode' is not supported"),
         (("create", "--user", "app"), "new nodes have no user 'app'"),
         (("create", "--gateway-port", "7501"), "the nodes use that port themselves"),
         (("create", "127.0.0.1:7000", "--foreground"), "cannot be combined with HOST:PORT"),

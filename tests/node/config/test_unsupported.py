@@ -8,7 +8,9 @@ from pyredis_cluster.node.config.kinds import Flags
 from pyredis_cluster.node.config.table import DIRECTIVES
 from pyredis_cluster.node.protocol.errors import CommandError
 
-REJECTED, HARMLESS = next((each.name, str(each.default)) for each in DIRECTIVES if Flags.REJECTED in each.flags)
+REJECTED, HARMLESS = next(
+    (each.name, str(each.default)) for each in DIRECTIVES if Flags.REJECTED in each.flags and type(each.default) is int
+)
 IGNORED = next(each.name for each in DIRECTIVES if Flags.IGNORED in each.flags and each.default is True)
 """One example of each kind, taken from the table because the set of unsupported directives changes."""
 

@@ -1,6 +1,7 @@
 """The C extension and pure Python behave the same, call by call and over whole sessions."""
 
 import gc
+import logging
 import re
 import socket
 import sys
@@ -608,13 +609,13 @@ def test_applying_a_replication_stream_matches(caplog: pytest.LogCaptureFixture)
     found = []
     for with_c in (True, False):
         caplog.clear()
-        # Only a writable cluster replica continues after a failed command.
-        with nullcontext() if with_c else python_methods(), in_process_node(replica_read_only="no") as node:
+        with nullcontext() if with_c else python_methods(), in_process_node() as node:
             reset_statistics(node)
             server = node.server
             server.replication.follow("127.0.0.1", 1, connect=False)
             assert server.replication.link is not None
             stream = server.replication.link._stream
+            stream._on_error = lambda reply, name: logging.getLogger("pyredis").critical("%s: %s", name, reply)
             stream.apply(APPLIED)
             found.append([
                 stream.ack_wanted,

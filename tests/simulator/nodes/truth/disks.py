@@ -128,11 +128,8 @@ class Disks:
             self._before_handoff.setdefault(job.name, replace(copy.promise))
 
     def on_shutdown(self, copy: Copy) -> None:
-        """Require everything. But if its AOF fails, a replica "shuts down without the writes that its file lacks"."""
-        aof = copy.data.append_only
-        has_failed_to_rebuild = aof.is_waiting and not aof.rewriting._ok
-        is_failing = (copy.is_aof_failing or has_failed_to_rebuild) and not copy.is_primary
-        if copy.is_persistent and not (is_failing or copy.data.state.is_damaged):
+        """Require everything, in either role."""
+        if copy.is_persistent and not copy.data.state.is_damaged:
             self.on_saved(copy)
 
     @staticmethod
