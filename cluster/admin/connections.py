@@ -7,7 +7,7 @@ import reprlib
 import ssl
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import islice
 from math import ceil
@@ -108,6 +108,8 @@ class Access:
                 tls_name=address.hostname,
             )
         except ResponseError as error:
+            if self.password and "without any password configured" in error.message:  # It has been removed.
+                return replace(self, password=None).connect(address)
             raise NodeRefused(address, "AUTH", error.message) from error
         except TransportError as error:
             raise NodeUnreachable(str(error)) from error

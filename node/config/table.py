@@ -323,7 +323,7 @@ EXTENSIONS: tuple[Directive, ...] = (
     String("debug-clock-file", "", IMMUTABLE | HIDDEN),
     Int("fan-out-timeout-ms", 10000, 1, INT_MAX, HIDDEN),
     Int("gateway-retry-ms", 5000, 0, INT_MAX, HIDDEN),
-    Memory("lua-memory-max", 256 << 20, 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
+    Memory("lua-memory-max", Automatic(256 << 20), 1 << 20, LONG_MAX, IMMUTABLE | HIDDEN),
     Bool("cluster-ignore-catalog-users", False, IMMUTABLE | HIDDEN),
     # Notes that `pyredis-cluster apply` keeps in the catalog.
     String("cluster-name", "", HIDDEN),

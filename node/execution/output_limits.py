@@ -81,7 +81,7 @@ class OutputLimits:
         kind = "normal" if client.connection is None else client.connection.kind
         hard_bytes = 0 if client.called_from else self._config.client_output_buffer_limit[kind].hard_bytes
         highest = self._implicit_max_bytes
-        if isinstance(all_bytes := self._config.maxmemory_clients, Automatic) and all_bytes and not client.no_evict:
+        if isinstance(all_bytes := self._config.maxmemory_clients, Automatic) and all_bytes:
             highest = min(highest, all_bytes)  # The container has no room to build a larger reply.
         return hard_bytes or int(min(highest, max(IMPLICIT_LIMIT_MIN_BYTES, self._config.maxmemory or highest)))
 

@@ -15,14 +15,14 @@ from ...storage.codecs.rdb import ENCODING_NAMES
 from ...storage.keyspace.accesses import AccessMetric
 from ...storage.keyspace.sizes import value_bytes
 from ...storage.types.module import MissingModuleError
-from ...storage.types.payload import PayloadFooterError, dump_value, load_value
+from ...storage.types.payload import PayloadFooterError, dump_in_chunks, dump_value, load_value
 from ..components import eviction_command
 
 log = logging.getLogger("pyredis")
 
 _FREQUENCY_MAX = 255
 SIZE_SAMPLES = 256
-"""The number of elements sampled to estimate a restored collection's size."""
+"""The number of elements sampled to estimate a collection's size."""
 
 
 @command(
@@ -42,8 +42,12 @@ def dump(client: Client, args: list[bytes]) -> bytes:
 
     Complexity: O(n) in the size of the value.
     """
-    value = client.db.lookup_read(args[1])
-    return client.resp.null if value is None else bulk(dump_value(value))
+    if (value := client.db.lookup_read(args[1])) is None:
+        return client.resp.null
+    may_exceed_limit = value_bytes(args[1], value, SIZE_SAMPLES) > client.dispatcher.output_limits.reply_max_bytes(
+        client
+    )
+    return bulk(dump_in_chunks(value) if may_exceed_limit else dump_value(value))
 
 
 def _parse_idle_seconds(arg: bytes) -> int:

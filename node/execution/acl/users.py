@@ -250,7 +250,7 @@ class Users:
             raise ConfigFileError(_PASSWORD_OVERRIDDEN.format("the configuration gives the default user 'nopass'"))
         if config.aclfile:
             try:
-                self.load()
+                self.replace_all(self.read_file(is_starting=True)[0])
             except CommandError as error:
                 raise ConfigFileError(f"Aborting Redis startup because of ACL errors: {error.message}") from None
 
@@ -273,8 +273,11 @@ class Users:
         """Replace all users with those in the ACL file. On CommandError, nothing is changed."""
         self.replace_all(self.read_file()[0])
 
-    def read_file(self) -> tuple[dict[bytes, User], bytes]:
+    def read_file(self, *, is_starting: bool = False) -> tuple[dict[bytes, User], bytes]:
         """Return the users of the ACL file, including the default one, and the file's content.
+
+        `requirepass` applies if the file leaves the default user without a password. ACL SAVE and CONFIG REWRITE each
+        write only one of the two files, so such a pair must not stop a start.
 
         Raises:
             CommandError: Listing every error in the file.
@@ -288,10 +291,13 @@ class Users:
         is_protected = self._config.cluster_enabled and self.default.needs_password and not self._config.requirepass
         if is_protected and DEFAULT_USER not in found:  # Its password may come from the catalog.
             raise CommandError(f"The aclfile {path} does not define the default user, so it would lose its password")
-        cause = "gives the default user 'nopass'" if DEFAULT_USER in found else "does not define the default user"
+        is_defined = DEFAULT_USER in found
         default = found.setdefault(DEFAULT_USER, self._create_unrestricted(DEFAULT_USER))
         if self._config.requirepass and not default.needs_password:
-            raise CommandError(_PASSWORD_OVERRIDDEN.format(f"the aclfile {path} {cause}"))
+            if is_defined and not is_starting:
+                raise CommandError(_PASSWORD_OVERRIDDEN.format(f"the aclfile {path} gives the default user 'nopass'"))
+            log.warning("The aclfile %s gives the default user no password, so 'requirepass' applies.", path)
+            found[DEFAULT_USER] = default.with_password(self._config.requirepass.encode("utf-8", "surrogateescape"))
         return found, content
 
     def parse(self, content: bytes, source: str) -> dict[bytes, User]:

@@ -393,8 +393,8 @@ class _CommandReader:
         if not may_have_failed and not self._client.config.aof_skip_failed_commands:
             raise ReplayError(
                 f"The command '{name}' in the append only file {self._name} failed: {reason}. Load the version of the "
-                "module that wrote it, or use a snapshot from the server that wrote it. To drop such writes, set "
-                "aof-skip-failed-commands."
+                "module that wrote it, or use a snapshot from the server that wrote it. To drop such writes, start a "
+                "node on this file with aof-skip-failed-commands."
             )
         if not self.has_skipped:
             self.has_skipped = True

@@ -1,4 +1,4 @@
-"""Derive the defaults of `maxmemory` and `maxmemory-clients` from the memory limit of the node's cgroup."""
+"""Derive the defaults of the memory limits from the memory limit of the node's cgroup."""
 
 import logging
 from contextlib import suppress
@@ -12,9 +12,11 @@ from ...host.system import monotonic
 
 log = logging.getLogger("pyredis")
 
-DIVISORS: Final = {"maxmemory": 2, "maxmemory-clients": 8}
-"""The shares of what the program leaves. A snapshot or a full sync may hold a second copy of the data, and a request or
-a reply briefly takes twice its size."""
+RESERVED_BYTES: Final = PROGRAM_BYTES + (32 << 20)
+"""Also covers the buffers of the AOF and of replication."""
+DIVISORS: Final = {"maxmemory": 2, "maxmemory-clients": 8, "lua-memory-max": 8}
+"""The shares of the rest. A snapshot or a full sync may hold a second copy of the data, and a request or a reply
+briefly takes twice its size."""
 LIMIT_MIN_BYTES: Final = 4 << 20
 READ_INTERVAL_S: Final = 1.0
 
@@ -36,8 +38,10 @@ class ContainerLimits:
                 config.container_limit_bytes = min(limits, default=0)
         limit_bytes = config.container_limit_bytes
         for name, divisor in DIVISORS.items():
-            share_bytes = limit_bytes and max(LIMIT_MIN_BYTES, (limit_bytes - PROGRAM_BYTES) // divisor)
-            current = getattr(config, config.table[name].attribute)
+            directive = config.table[name]
+            share_bytes = limit_bytes and max(LIMIT_MIN_BYTES, (limit_bytes - RESERVED_BYTES) // divisor)
+            share_bytes = min(filter(None, (share_bytes, directive.default)), default=0)  # 0 means no limit.
+            current = getattr(config, directive.attribute)
             if isinstance(current, Automatic) and current != share_bytes:
                 log.info("Setting %s to %s, because of the cgroup's memory limit.", name, human_bytes(share_bytes))
                 config.assign(name, Automatic(share_bytes))

@@ -3,6 +3,7 @@
 from typing import Any, Final
 
 from ...native.binding import native
+from ...protocol.reply import collect
 from ..codecs import rdb
 from ..codecs.crc64 import crc64
 from ..codecs.errors import RdbFormatError
@@ -20,11 +21,16 @@ def dump_value(value: Any) -> bytes:
     """Return the DUMP payload of a value. O(n)."""
     if native is not None and (body := native.rdb_entry(None, value, None)) is not None:
         return seal(body)
+    return dump_in_chunks(value)
+
+
+def dump_in_chunks(value: Any) -> bytes:
+    """Like `dump_value`, but slower, and a read command stops as soon as it has reached its reply's limit."""
     rdb_type, chunks = encode_value(value)
     version = rdb.VERSION_WRITTEN if rdb_type < rdb.TYPE_FOREIGN_MIN else rdb.VERSION_WITH_FIELD_TTLS
     if rdb_type == rdb.TYPE_ARRAY:
         version = rdb.VERSION_WITH_ARRAYS
-    return seal(b"%c%b" % (rdb_type, b"".join(chunks)), version)
+    return seal(b"%c%b" % (rdb_type, b"".join(collect(chunks))), version)
 
 
 def seal(body: bytes, version: int = rdb.VERSION_WRITTEN) -> bytes:

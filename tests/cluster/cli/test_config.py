@@ -87,6 +87,15 @@ def test_tool_reports_a_change_that_replaces_its_own_password() -> None:
     assert "users:3" in run("acl", "apply", "-", answer="# One\n\nuser app -flushal").output
 
 
+def test_cluster_stays_manageable_after_its_password_is_removed_from_the_acl_file(tmp_path: Path) -> None:
+    (users := tmp_path / "users.acl").write_text("user default on >old ~* &* +@all\n")
+    create("--nodes", 1, "--password", "old", "--set", f"aclfile={users}")
+    succeed("call", "--all", "acl", "setuser", "default", "nopass")
+    succeed("call", "acl", "save")
+    succeed("restart")
+    succeed("check")
+
+
 def test_stopped_node_gets_revocations_and_passwords() -> None:
     create("--nodes", 3, "--replicas", 2, "--password", "old", "--set", "user=app on >pw ~* +@all")
     *others, late = (node.port for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes)

@@ -236,11 +236,10 @@ def test_acl_file_cannot_cancel_requirepass(make_node: Any, line: str, is_open: 
     node = make_node(aclfile="users.acl", requirepass="secret")
     node.ask("AUTH", "secret")
     Path("users.acl").write_text(f"user {line}")
-    assert ("'requirepass' is set" in said(node, node.client, "ACL", "LOAD")) == is_open
-    assert node.server.users.default.needs_password
-    if is_open:
-        with pytest.raises(ConfigFileError, match="'requirepass' is set, but the aclfile"):
-            make_node(aclfile="users.acl", requirepass="secret")
+    assert ("'requirepass' is set" in said(node, node.client, "ACL", "LOAD")) == line.startswith("default on nopass")
+    for each in (node, make_node(aclfile="users.acl", requirepass="secret")):
+        assert each.server.users.default.needs_password
+        assert each.server.users.default.accepts(b"secret") or not is_open
 
 
 @pytest.mark.parametrize("mode", [[], ["--sentinel"]], ids=str)

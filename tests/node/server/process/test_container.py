@@ -1,5 +1,6 @@
 """The defaults of `maxmemory` and `maxmemory-clients` keep a node within the memory limit of its cgroup."""
 
+import os
 import socket
 import sys
 from contextlib import ExitStack
@@ -57,16 +58,16 @@ def test_defaults_follow_a_resize_but_chosen_values_do_not(node: Any, monkeypatc
         rewrite(node.server.config, path := Path("redis.conf"))
         return path.read_text()
 
-    assert resize(200) == [68, 17]
-    assert resize(1024) == [480, 120]
+    assert resize(200) == [52, 13, 13]
+    assert resize(1024) == [464, 116, 116]
     assert "maxmemory" not in rewritten()
     node.ask("CONFIG", "SET", "maxmemory", 0)
-    assert resize(200) == [0, 17]
+    assert resize(200) == [0, 13, 13]
     assert "maxmemory 0\n" in rewritten()
     node.ask("CONFIG", "SET", "maxmemory", "auto")
-    assert resize(200) == [68, 17]
+    assert resize(200) == [52, 13, 13]
     assert "maxmemory" not in rewritten()
-    assert resize() == resize(1 << 40) == [0, 0]
+    assert resize() == resize(1 << 40) == [0, 0, 256]
 
 
 def test_default_returns_when_the_catalog_drops_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,7 +79,7 @@ def test_default_returns_when_the_catalog_drops_a_limit(monkeypatch: pytest.Monk
     monkeypatch.setattr(platform, "read_memory_limits", lambda: [1024 * MB])
     settings.apply(Catalog(), is_loading=False)
     container.ContainerLimits(config)
-    assert config.maxmemory == 480 * MB
+    assert config.maxmemory == 464 * MB
 
 
 def start_limited(processes: Processes, limit_mb: int, **options: str) -> ServerProcess:
@@ -104,7 +105,19 @@ def fill(node: ServerProcess) -> int:
 
 def test_full_node_rejects_writes_within_its_limit_and_evicts_nothing(processes: Processes) -> None:
     node = start_limited(processes, 200)
-    assert fill(node) == node.call("DBSIZE") > 100
+    assert fill(node) == node.call("DBSIZE") > 80
+    assert read_peak_mb(node) < 200
+
+
+def test_large_dump_or_script_fails_within_the_limit(processes: Processes) -> None:
+    node = start_limited(processes, 200)
+    for first in range(0, 4000, 100):
+        node.call("HSET", "big", *(word for field in range(first, first + 100) for word in (field, os.urandom(10_000))))
+    for command in ("DUMP big", "EVAL return#cjson.encode(redis.call('HGETALL','big')) 0"):
+        with pytest.raises(ResponseError, match=r"larger than|memory"):
+            node.call(*command.split(" "))
+    with pytest.raises(ResponseError, match="memory"):
+        node.call("EVAL", "local t = {} for i = 1, 300 do t[i] = string.rep('x', 1e6) .. i end", 0)
     assert read_peak_mb(node) < 200
 
 

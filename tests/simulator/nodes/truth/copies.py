@@ -134,7 +134,6 @@ class Copy:
         last_writes: The version that each client's last write has made.
         deposed_s: When another copy took over while this one was still serving.
         has_handed_over: Whether it has agreed to that, and so must not acknowledge any more writes.
-        is_aof_failing: Whether the AOF had an error when the node closed it, which clears the node's own record.
         ceded_slots: Those that the target of a handoff has taken from it.
         proposal: The last in-sync set that it has sent to the voters.
         link: Its link to a primary when its role was last observed.
@@ -158,7 +157,6 @@ class Copy:
         self.is_primary = not self.data.state.is_replica
         self.has_been_replica = self.is_chosen = self.has_followed = self.has_handed_over = False
         self.has_lacked_memory = node.machine.lacks_memory
-        self.is_aof_failing = False
         self.term: Term | None = None
         self.deposed_s = inf
         self.ceded_slots: set[int] = set()

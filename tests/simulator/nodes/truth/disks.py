@@ -108,12 +108,9 @@ class Disks:
     def on_change(self, timeline: Timeline) -> None:
         """Follow the snapshots and the end of the AOF in the log. With an AOF, only its row of the table counts."""
         copy, line = self._running.get(self._world.scheduler.current.owner), timeline.lines[-1]
-        if copy is None or not copy.is_loaded:
+        if copy is None or not copy.is_loaded or copy.data.config.appendonly:
             return
-        if copy.data.config.appendonly:
-            if "Calling fsync() on the AOF" in line or "Error writing to the AOF" in line:
-                copy.is_aof_failing = "Error" in line or copy.data.append_only.error is not None
-        elif "Background saving started" in line:
+        if "Background saving started" in line:
             self._on_snapshot(copy)
             self._saving[copy] = copy.lowest
         elif "Background saving terminated with success" in line and copy.may_include(self._saving.get(copy, ROOT)):

@@ -25,7 +25,7 @@ _SPACED_PUNCTUATION: Final = r"\u200b\u3001\u3002\uff01\uff0c\uff1a\uff1b\uff1f"
 _TERM_PARTS: Final = (
     rf"""[^-~=\s\0-\x1f{_SPACED_PUNCTUATION}\\()|{{}}\[\]"$*%:;@]++|\\.""",
     r'[-~](?![("$%@])|=(?!>)',  # Otherwise they begin the next clause.
-    r":(?=[0-9/])|@(?=[\w-]++\.\w)",  # Times and addresses. `title:word` stays an error, because it lacks an `@`.
+    r":(?=[0-9/])|@(?=[\w-]++(?:\.\w|\.?\*))",  # Times and addresses. `title:word` lacks an `@`, and stays an error.
 )
 _TERM: Final = rf"{WORD}(?:{'|'.join(_TERM_PARTS)})*+"
 """Words with the punctuation between and after them, such as `well-known`."""

@@ -175,6 +175,7 @@ def test_minus_negates_only_at_the_start_of_a_clause(dialect: int) -> None:
         **dict.fromkeys(["foo -bar", "foo - bar", "foo-(bar)", 'foo-"bar"', "foo-@t:bar", "(foo)-bar"], "a"),
         **dict.fromkeys(["foo -l'eau", "foo -2024-01-15", "foo-@n:[1 1]", "foo -5", "built-in*"], "a"),
         **dict.fromkeys(["foo- bar", "foo and/or bar", "foo@n:[1 1]", "bar the,", "10:30", "ada@example.com"], "b"),
+        **dict.fromkeys(["ada@exa*", "ada@example.co*"], "b"),
         **dict.fromkeys(["e-mail", "e-mail.", "e-ma*", r"e\-ma*", "你好，世界"], "c"),
         "baker's": "",
     }
