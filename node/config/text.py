@@ -58,7 +58,7 @@ def argv_to_lines(args: Sequence[str]) -> tuple[list[bytes], bool]:
 
 def split_lines(content: bytes) -> list[bytes]:
     """Split a file that a person has saved, and that may therefore start with a byte order mark."""
-    return content.decode("utf-8-sig", "surrogateescape").encode("utf-8", "surrogateescape").split(b"\n")
+    return re.split(rb"\r*\n|\r", content.decode("utf-8-sig", "surrogateescape").encode("utf-8", "surrogateescape"))
 
 
 def strip_line(raw: bytes) -> bytes:

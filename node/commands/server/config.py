@@ -64,8 +64,9 @@ def config_rewrite(server: DataNode, client: Client, args: list[bytes]) -> bytes
     config, users = client.config, server.users
     if config.path is None:
         raise CommandError("The server is running without a config file")
+    users.require_requirepass_to_last()
     try:
-        rewrite(config, config.path, () if config.aclfile else users.lines())
+        rewrite(config, config.path, () if config.aclfile else users.lines_to_save())
     except OSError as error:
         log.warning("CONFIG REWRITE failed: %s", error.strerror)
         raise CommandError(f"Rewriting config file: {error.strerror}") from error

@@ -9,6 +9,7 @@ import logging
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import PurePath
 
 from ...config.config import Config, ConfigFileError
@@ -27,13 +28,15 @@ from .log import AclLog
 from .login import Login, log_in, log_out
 from .login_throttle import LoginThrottle
 from .rules import RuleError, UnknownCommandError, has_blanks, merge_selector_args
-from .user import User
+from .user import User, hash_password
 
 log = logging.getLogger("pyredis")
 
 DEFAULT_USER = b"default"
 _UNRESTRICTED_RULES = (b"+@all", b"~*", b"&*", b"on", b"nopass")
 _SECRET_SIGNS = (b">", b"<", b"#", b"!")
+_FROM_REQUIREPASS = b"nopass", b"resetpass"
+"""Precedes a saved password that is only a copy of `requirepass`. The two rules cancel out, so Redis loads the line."""
 _CONFLICTING_SOURCES = (
     "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This"
     " setup is very likely to lead to configuration errors and security holes, please define either an ACL file or"
@@ -82,8 +85,35 @@ class Users:
         return self._by_name.get(name)
 
     def lines(self) -> list[bytes]:
-        """Return one line per user, in the format of ACL LIST and the ACL file."""
+        """Return one line per user, in the format of ACL LIST."""
         return [user.line for user in self]
+
+    def lines_to_save(self) -> list[bytes]:
+        """Return the lines for a file. A copy of `requirepass` is marked, so that it cannot outlive that directive."""
+        # 1. ACL SAVE or CONFIG REWRITE saves the password. 2. It leaks, and `requirepass` is changed. 3. A restart.
+        copy = b" ".join([b"", *_FROM_REQUIREPASS, b"#"])
+        is_copy = [*self.default.passwords] == [hash_password(self._requirepass)]
+        return [user.line.replace(b" #", copy, 1) if is_copy and user is self.default else user.line for user in self]
+
+    @property
+    def _requirepass(self) -> bytes:
+        return bytes(self._config.requirepass.encode("utf-8", "surrogateescape"))
+
+    def _follow_requirepass(self, user: User, rules: list[bytes]) -> User:
+        """Return a user from a file, with the current `requirepass` in place of a saved copy."""
+        is_copy = user.name == DEFAULT_USER and len(user.passwords) == 1 and _FROM_REQUIREPASS in pairwise(rules)
+        return user.with_password(self._requirepass) if is_copy and self._requirepass else user
+
+    def require_requirepass_to_last(self) -> None:
+        """Raise CommandError if `requirepass` works now, but the ACL file would replace it at the next start."""
+        if not (self._config.aclfile and self._requirepass and self.default.accepts(self._requirepass)):
+            return
+        try:
+            saved = self.read_file(is_starting=True)[0][DEFAULT_USER]
+        except CommandError:
+            return
+        if saved.passwords and hash_password(self._requirepass) not in saved.passwords:
+            raise CommandError("The aclfile's password for the default user would win at a restart. Run ACL SAVE first")
 
     # -- Changes
 
@@ -182,8 +212,7 @@ class Users:
 
     def set_default_password(self) -> None:
         """Apply `requirepass` to the default user. Later ACL rules can override it."""
-        password = self._config.requirepass.encode("utf-8", "surrogateescape")
-        self.commit([self.default.with_password(password)])
+        self.commit([self.default.with_password(self._requirepass)])
 
     # -- Clients
 
@@ -238,7 +267,7 @@ class Users:
         if config.aclfile and config.users:
             raise ConfigFileError(_CONFLICTING_SOURCES)
         for name, words in config.users.items():
-            user = self._parse_configured_user(name, words)
+            user = self._follow_requirepass(self._parse_configured_user(name, words), words)
             self.default.adopt_rules(user) if name == DEFAULT_USER else self._by_name.update({name: user})
             if not user.enabled:
                 log.info(
@@ -253,6 +282,8 @@ class Users:
                 self.replace_all(self.read_file(is_starting=True)[0])
             except CommandError as error:
                 raise ConfigFileError(f"Aborting Redis startup because of ACL errors: {error.message}") from None
+        if config.requirepass and self.default.enabled and not self.default.accepts(self._requirepass):
+            log.warning("'requirepass' has no effect, because the 'user default' line has a password of its own.")
 
     def _parse_configured_user(self, name: bytes, words: list[bytes]) -> User:
         if has_blanks(name):
@@ -297,7 +328,7 @@ class Users:
             if is_defined and not is_starting:
                 raise CommandError(_PASSWORD_OVERRIDDEN.format(f"the aclfile {path} gives the default user 'nopass'"))
             log.warning("The aclfile %s gives the default user no password, so 'requirepass' applies.", path)
-            found[DEFAULT_USER] = default.with_password(self._config.requirepass.encode("utf-8", "surrogateescape"))
+            found[DEFAULT_USER] = default.with_password(self._requirepass)
         return found, content
 
     def parse(self, content: bytes, source: str) -> dict[bytes, User]:
@@ -343,13 +374,14 @@ class Users:
                 elif not errors:
                     errors[f"{location}: {error}. "] = None
         user.update()
+        found[name] = self._follow_requirepass(user, rules)
         return "".join(errors)
 
     def save(self) -> None:
         """Write the users to the ACL file atomically. Raises CommandError on failure."""
         path = PurePath(self._config.aclfile)
         try:
-            write_atomically(path, (line + b"\n" for line in self.lines()))
+            write_atomically(path, (line + b"\n" for line in self.lines_to_save()))
         except OSError as error:
             log.warning("Writing ACL file for ACL SAVE: %s", os.strerror(error.errno or 0))
             text = "There was an error trying to save the ACLs. Please check the server logs for more information"

@@ -329,3 +329,48 @@ def test_application_has_no_administrative_command(node: Any) -> None:
 def test_password_is_stored_as_its_hash(node: Any) -> None:
     node.ask("ACL", "SETUSER", "alice", ">hunter2")
     assert [*node.server.users.get(b"alice").passwords] == [sha256(b"hunter2").hexdigest().encode()]
+
+
+def start_from_file():
+    config = Config()
+    config.load_args(["node.conf"])
+    server = create_server(config)
+    server.reactor.close()
+    return server
+
+
+def run(server, *commands):
+    client = server.create_client()
+    server.dispatcher.run(client, [command.encode().split() for command in commands])
+    return bytes(client.out)
+
+
+@pytest.mark.parametrize("aclfile", ["", "aclfile users.acl"])
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_saved_copy_of_requirepass_does_not_outlive_it(aclfile, is_edited):
+    Path("users.acl").touch()
+    (config := Path("node.conf")).write_text(f"requirepass one\n{aclfile}\n")
+    assert run(server := start_from_file(), "ACL SAVE" if aclfile else "CONFIG REWRITE") == b"+OK\r\n"
+    if is_edited:
+        config.write_text(re.sub("requirepass .*", "requirepass two", config.read_text()))
+    else:
+        assert run(server, "CONFIG SET requirepass two", "CONFIG REWRITE") == b"+OK\r\n" * 2
+    default = start_from_file().users.default
+    assert (default.accepts(b"one"), default.accepts(b"two")) == (False, True)
+
+
+def test_password_from_acl_setuser_outlives_requirepass_until_that_is_saved_too():
+    Path("users.acl").touch()
+    Path("node.conf").write_text("requirepass one\naclfile users.acl\n")
+    assert run(start_from_file(), "ACL SETUSER default resetpass >two", "ACL SAVE", "CONFIG REWRITE") == b"+OK\r\n" * 3
+    server = start_from_file()
+    assert (server.users.default.accepts(b"one"), server.users.default.accepts(b"two")) == (False, True)
+    assert b"Run ACL SAVE first" in run(server, "CONFIG SET requirepass three", "CONFIG REWRITE")
+    assert run(server, "ACL SAVE", "CONFIG REWRITE") == b"+OK\r\n" * 2
+    assert start_from_file().users.default.accepts(b"three")
+
+
+@pytest.mark.parametrize("line_end", ["\r", "\r\n", "\r\r\n"])
+def test_password_applies_whatever_ends_the_comment_before_it(line_end):
+    Path("node.conf").write_bytes(f"# comment{line_end}requirepass one{line_end}".encode())
+    assert start_from_file().users.default.needs_password
