@@ -25,8 +25,8 @@ from ..errors import OperatorError
 
 DATABASES_MAX = 16_384
 _READ_BYTES = 1 << 17
-_STREAM_DUMP_MAX_BYTES = 64 << 20
-"""A larger stream is written entry by entry, to stay well below proto-max-bulk-len."""
+_STREAM_DUMP_MAX_BYTES = 4 << 20
+"""A larger stream is written entry by entry, because a node in a small container has no room for a larger request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +58,12 @@ def _slots_of(entries: Sequence[Entry], database: int, unsharded: Collection[int
     return map(key_slot, map(itemgetter(1), entries))
 
 
+def _is_too_large(value: object) -> bool:
+    if isinstance(value, bytes):
+        return len(value) > COMMAND_MAX_BYTES
+    return isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
+
+
 class KeyGroup(NamedTuple):
     """Some keys for one target database, or one part of a large collection."""
 
@@ -74,8 +80,9 @@ class KeyGroup(NamedTuple):
         return {owner: self._replace(entries=share) for owner, share in shares.items()}
 
     def sample_formats(self) -> dict[object, Entry]:
-        """Return one entry for each value format."""
-        return {bytes if type(entry[2]) is bytes else format_of(entry[2]): entry for entry in self.entries}
+        """Return one entry for each value format. An empty string stands for a value that is too large for RESTORE."""
+        samples = {bytes if type(entry[2]) is bytes else format_of(entry[2]): entry for entry in self.entries}
+        return {kind: (*entry[:2], b"", None) if _is_too_large(entry[2]) else entry for kind, entry in samples.items()}
 
     @property
     def is_whole(self) -> bool:
@@ -84,11 +91,7 @@ class KeyGroup(NamedTuple):
 
     def is_split(self, entry: Entry) -> bool:
         """Return whether an entry's value takes more than one command."""
-        value = entry[2]
-        if isinstance(value, bytes):
-            return len(value) > COMMAND_MAX_BYTES
-        is_too_large = isinstance(value, Stream) and value.size_bytes(0) > _STREAM_DUMP_MAX_BYTES
-        return is_too_large or not self.is_whole
+        return _is_too_large(entry[2]) or not (self.is_whole or isinstance(entry[2], bytes))
 
     def to_commands(self, *, in_batches: bool = True, replace: bool = True) -> Commands:
         """Yield the commands that write these keys, of which none may be split.

@@ -322,7 +322,7 @@ def _find_aof(path: Path) -> Path:
     if len(found) != 1:
         raise OperatorError(
             f"{path} has {len(found)} AOF manifests instead of one. "
-            "Name the directory of a node with `appendonly yes`. For a backup, use `restore`."
+            "Name the directory of a node with `appendonly yes`. For a backup, name its RDB files."
         )
     return found[0]
 

@@ -29,6 +29,9 @@ IMPLICIT_LIMIT_MIN_BYTES = 64 << 20
 IMPLICIT_LIMIT_MAX_BYTES = 1 << 30
 """Without a hard limit, one reply may reach `maxmemory` within these bounds, and all unread output the upper bound."""
 
+SHARES_WITH_DATA = 6
+"""In a container, the data and the clients may together take this many times the automatic `maxmemory-clients`."""
+
 
 class OutputLimits:
     """Disconnects clients whose pending output exceeds their limits."""
@@ -72,6 +75,12 @@ class OutputLimits:
     def _implicit_max_bytes(self) -> int:
         return int(max(IMPLICIT_LIMIT_MAX_BYTES, 2 * self._config.proto_max_bulk_len))
 
+    def find_container_room(self, clients_bytes: int = 0) -> int:
+        """Return the memory that a container has left beyond `clients_bytes`, or 0 if no automatic limit applies."""
+        if not isinstance(share_bytes := self._config.maxmemory_clients, Automatic) or not share_bytes:
+            return 0
+        return max(2 * share_bytes, SHARES_WITH_DATA * share_bytes - self._allocated.latest() + clients_bytes)
+
     def reply_max_bytes(self, client: Client) -> int:
         """Return the size of the largest reply that a client can get."""
         if client.flags & CLIENT_TRUSTED:
@@ -81,8 +90,8 @@ class OutputLimits:
         kind = "normal" if client.connection is None else client.connection.kind
         hard_bytes = 0 if client.called_from else self._config.client_output_buffer_limit[kind].hard_bytes
         highest = self._implicit_max_bytes
-        if isinstance(all_bytes := self._config.maxmemory_clients, Automatic) and all_bytes:
-            highest = min(highest, all_bytes)  # The container has no room to build a larger reply.
+        if room_bytes := self.find_container_room():
+            highest = min(highest, room_bytes // 2)  # A reply briefly takes twice its size.
         return hard_bytes or int(min(highest, max(IMPLICIT_LIMIT_MIN_BYTES, self._config.maxmemory or highest)))
 
     def admit_reply(self, client: Client, size_bytes: int) -> None:
@@ -91,7 +100,8 @@ class OutputLimits:
             connection = client.connection
             if connection is not None and self._config.client_output_buffer_limit[connection.kind].hard_bytes:
                 self.disconnect(connection)
-            raise CommandError(f"the reply would be larger than {limit_bytes} bytes: request less data at a time")
+            remedy = "request less data at a time" + ", or enlarge the container" * bool(self.find_container_room())
+            raise CommandError(f"the reply would be larger than {limit_bytes} bytes: {remedy}")
         for callback in self.on_large_reply:
             callback()
 

@@ -1,7 +1,8 @@
 """Enforcement of `maxmemory-clients`: the largest clients are disconnected while all together exceed the limit.
 
 Clients are measured ten times a second, and whenever total memory has grown by the headroom that they had left. Output
-buffer limits are applied first.
+buffer limits are applied first. In a container, the clients may also use the memory that the data leaves free. So the
+automatic limit does not cut off a large value that is being restored or popped.
 """
 
 import logging
@@ -68,10 +69,14 @@ class ClientEviction:
 
     @property
     def limit_bytes(self) -> int:
-        """The limit for all clients together, or 0 if there is none."""
+        """The least memory that all clients together may use, or 0 if there is no limit."""
         config = self._config
         limit: int = config.maxmemory_clients
         return limit if limit >= 0 else config.maxmemory * -limit // 100
+
+    def _find_current_limit(self, clients_bytes: int) -> int:
+        """Return the limit while the clients have these buffers. A part of a container's room is for the next reply."""
+        return max(self.limit_bytes, self._output_limits.find_container_room(clients_bytes) - self.limit_bytes)
 
     def _configure(self) -> None:
         hooks = self._reactor.before_send
@@ -107,6 +112,9 @@ class ClientEviction:
         if not limit_bytes or client.connection is None:
             return
         request_size = request_bytes(commands[0]) if commands else client.connection.parser.wanted_bytes
+        if request_size >= limit_bytes:  # A request briefly takes twice its size.
+            held_bytes = memory_bytes(client) + (request_size if commands else 0)
+            limit_bytes = max(limit_bytes, self._output_limits.find_container_room(held_bytes) // 2)
         if request_size >= limit_bytes and _may_evict(client):
             self._evict(client)
         elif self._total_bytes + request_size + memory_bytes(client) > limit_bytes:
@@ -114,8 +122,7 @@ class ClientEviction:
 
     def measure(self, *, spares_running: bool = False) -> None:
         """Measure all clients and evict the largest until they fit. O(clients)."""
-        limit_bytes = self.limit_bytes
-        if not limit_bytes:
+        if not self.limit_bytes:
             return
         began_ns = HOST.monotonic_ns()
         clients = [each for each in self._clients.values() if not (spares_running and each.running)]
@@ -125,6 +132,7 @@ class ClientEviction:
         counted = [each for each in clients if each.id in self._clients and client_type(each) in ("normal", "pubsub")]
         sizes = {client: _held_bytes(client) for client in counted}
         total_bytes = sum(sizes.values())
+        limit_bytes = self._find_current_limit(total_bytes)
         if total_bytes > limit_bytes:
             for client in sorted(sizes, key=sizes.__getitem__, reverse=True):
                 if total_bytes <= limit_bytes:

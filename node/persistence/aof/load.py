@@ -392,8 +392,8 @@ class _CommandReader:
         may_have_failed = (self.is_checked or name == "eval") and not (may_be_local or is_missing_dependency(reply))
         if not may_have_failed and not self._client.config.aof_skip_failed_commands:
             raise ReplayError(
-                f"The command '{name}' in the append only file {self._name} failed: {reason}. Load the version of the "
-                "module that wrote it, or use a snapshot from the server that wrote it. To drop such writes, start a "
+                f"The command '{name}' in the append only file {self._name} failed: {reason}. If a module wrote it, "
+                "load that version. Or use a snapshot from the server that wrote it. To drop such writes, start a "
                 "node on this file with aof-skip-failed-commands."
             )
         if not self.has_skipped:

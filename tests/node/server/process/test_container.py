@@ -2,6 +2,7 @@
 
 import os
 import socket
+import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -138,3 +139,20 @@ def test_slow_readers_keep_a_full_node_within_the_charts_limits(
         wait_until(lambda: int(stats()["evicted_clients"]) + int(stats()["total_error_replies"]) > 7, "all are served")
     assert read_peak_mb(node) < 1024
     assert node.call("DBSIZE") == keys
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("write", ["RPUSH big", "APPEND big", "XADD big * field"])
+def test_value_beyond_the_clients_share_is_restored_compared_and_popped(processes, tmp_path, write):
+    node, element = start_limited(processes, 256, dir=str(tmp_path)), os.urandom(MB // 2)
+    for _ in range(50):
+        node.call(*write.split(), element)
+    node.call("SAVE")
+    snapshot = (tmp_path / "dump.rdb").rename(tmp_path / "saved.rdb")
+    node.call("FLUSHALL")
+    for tool in ("import", "diff"):
+        arguments = tool, snapshot, "--cluster", f"{node.host}:{node.port}"
+        subprocess.run([sys.executable, "-m", "pyredis_cluster", *arguments], check=True)
+    if write.startswith("RPUSH"):
+        assert node.call("LPOP", "big", 50) == [element] * 50
+    assert read_peak_mb(node) < 256
