@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Mapping, Sequence
 
-from ..errors import ClusterUnready, OperatorError
+from ..errors import ClusterUnready, NodeUnreachable, OperatorError
 from .catalog import read_status
 from .connections import AdminConnection, in_parallel
 from .topology import Member, read_member
@@ -53,7 +53,11 @@ def wait_for_catalog(connections: Sequence[AdminConnection], version: int) -> No
     """Wait until nodes have a version of the catalog. Raise OperatorError if one cannot get it or apply it."""
 
     def describe_lag() -> str | None:
-        for connection, status in zip(connections, in_parallel(read_status, connections), strict=True):
+        try:
+            statuses = in_parallel(read_status, connections)
+        except NodeUnreachable as error:  # The catalog's users may have replaced the login of a connection.
+            return str(error)
+        for connection, status in zip(connections, statuses, strict=True):
             if problems := status.list_problems(version):
                 message = f"{connection.address} {', and '.join(problems)}"
                 if status.version >= version:

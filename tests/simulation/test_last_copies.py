@@ -8,7 +8,6 @@ from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.losses import LossRefused, Risk
 from pyredis_cluster.admin.membership import forget_node
 from pyredis_cluster.admin.topology import read_topology
-from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.errors import NodeRefused
 
 from tests.simulator.nodes.script import read_set_aside, run_inside, settle, wait_for
@@ -136,13 +135,10 @@ def test_deleted_aof_is_rebuilt(processes: SimulatedProcesses, name: str) -> Non
 
 
 @in_virtual_time
-def test_shutdown_is_refused_until_a_deleted_aof_is_rebuilt(processes: SimulatedProcesses) -> None:
+def test_shutdown_rebuilds_a_deleted_aof(processes: SimulatedProcesses) -> None:
     node = start_with_key(processes, appendonly="yes", save="", enable_debug_command="yes")
     node.call("DEBUG", "PAUSE-CRON", 1)
     node.remove("appendonlydir")
-    with pytest.raises(ResponseError, match="Errors trying to SHUTDOWN"):
-        node.call("SHUTDOWN")
-    wait_until(node.has_complete_aof, "the AOF is rebuilt")
     node.kill(signal.SIGTERM)
     node.start()
     assert node.call("GET", "k") == b"precious"

@@ -163,17 +163,19 @@ def test_dropped_writes_may_return_with_a_later_file(world: World) -> None:
 
 
 @simulated(topology="standalone", persistence="always")
-def test_replica_that_cannot_rebuild_its_aof_may_shut_down(world: World) -> None:
+def test_replica_that_cannot_rebuild_its_aof_stops_only_once_it_can(world: World) -> None:
     truth, (primary, replica) = Truth(world), world.data_nodes
     replica.machine.can_fork = False
     primary.call("DEBUG", "CHANGE-REPL-ID")
     primary.call("CLIENT", "KILL", "TYPE", "replica")
     primary.call("SET", "later", 1)
     wait_for(world, lambda: replica.data.append_only.is_waiting and replica.data.replication.link_up)
+    with pytest.raises(NodeRefused, match="Errors trying to SHUTDOWN"):
+        replica.call("SHUTDOWN")
+    replica.machine.can_fork = True
     with pytest.raises(NodeUnreachable):
         replica.call("SHUTDOWN")
     wait_for(world, lambda: not replica.process.is_alive)
-    replica.machine.can_fork = True
     replica.start()
     settle(world)
     truth.check()

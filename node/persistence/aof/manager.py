@@ -429,10 +429,12 @@ class AppendOnlyFile:
             self.rewriting.begin_or_schedule()
 
     def finish_rebuild(self) -> None:
-        """Block until the rewrite that `data_replaced` has asked for ends. Try once more if it fails."""
-        if self.context.admission.has(Admission.AOF_REBUILD):
-            self.rewriting.wait()
-        if self.context.admission.has(Admission.AOF_REBUILD):
+        """Block until a replica's first rewrite ends, or that of `data_replaced`. Try once more if it fails."""
+        is_rebuilding = self.context.admission.has(Admission.AOF_REBUILD)
+        if not (is_rebuilding or (self.is_waiting and self.context.state.is_replica)):
+            return
+        self.rewriting.wait()
+        if self.is_waiting:
             self.persistence.close()
             self.rewriting.begin_or_schedule()
             self.rewriting.wait()
