@@ -10,6 +10,7 @@ from .aof_kills import kill_rounds
 pytestmark = pytest.mark.system
 
 
+@pytest.mark.long
 def test_kills_lose_nothing_acknowledged(tmp_path: Path) -> None:
     assert [lost for _, lost in kill_rounds(tmp_path, 10, Random(1), power_cut=False)] == [0] * 10
 

@@ -166,6 +166,7 @@ def roll_out(cluster: LaunchedCluster, command: NodeCommand, version: int) -> No
     assert {*read_counters(nodes, "cluster_my_protocol_version")} == {version}
 
 
+@pytest.mark.long
 def test_upgrade_to_the_next_protocol_and_rollback_lose_no_write(tmp_path: Path) -> None:
     write_next_release(tmp_path / "next" / "pyredis_cluster")
     with started(tmp_path / "cluster", NodeCommand(), 2, 1, cluster_durability="sync") as cluster:

@@ -138,6 +138,7 @@ def test_verify_finds_no_violation(tmp_path: Path) -> None:
     assert result.exit_code == 0, result.output
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("is_noticed_late", [False, True])
 def test_cutover_waits_until_the_sentinels_are_stopped(

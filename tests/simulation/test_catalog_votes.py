@@ -127,6 +127,7 @@ def test_version_has_one_content_although_nodes_join_before_it_is_announced(worl
     settle(world)
 
 
+@pytest.mark.long
 @simulated(topology="cluster", shards=2, replicas=1, slow_s=1.0)
 def test_catalog_changes_on_slow_machines(world: World) -> None:
     for version, node in enumerate(world.data_nodes, start=1):

@@ -103,6 +103,7 @@ def test_node_with_heavy_inbound_loss_causes_no_false_fail() -> None:
     assert found["healthy_failed"] == 0
 
 
+@pytest.mark.long
 def test_mass_failure_recovers_quickly_with_little_traffic() -> None:
     found = mass_failure(120, 30)
     assert found["max"] < 1000

@@ -68,6 +68,7 @@ def test_schedule_of_a_fault_depends_only_on_the_seed() -> None:
     assert {fault.kind for fault in everything} == set(NAMES) - left_out
 
 
+@pytest.mark.long
 def test_cluster_survives_lost_fsyncs_and_takeovers() -> None:
     for seed in range(20):
         random_run(seed, 0.5, "all,forgotten_writes=4,takeovers=2").play()
@@ -94,6 +95,7 @@ def test_failed_run_prints_the_replay_command_and_the_minimal_faults(
 def test_a_soak_reports_each_chunk_and_survives_failures(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    monkeypatch.syspath_prepend(Path(__file__).parents[2])  # The pool's processes import the simulator.
     report = tmp_path / "soak.txt"
     arguments = ["--seeds", "12", "--minutes", "0.1", "--jobs", "1", "--report", str(report)]
     assert soak.main(arguments) == 0

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.exhaustive
 DOCS = Path(__file__).resolve().parents[2] / "docs/reference"
 
 
+@pytest.mark.long
 def test_small_run_writes_data_page_and_plot(tmp_path: Path) -> None:
     assert main([str(tmp_path), "--small"]) == 0
     results = json.loads((tmp_path / "failure-detection.json").read_text())

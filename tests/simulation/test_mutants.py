@@ -54,7 +54,7 @@ def test_mutants_compile_and_differ_from_their_source_and_each_other() -> None:
         assert mutant.function in [function.__qualname__ for function in mutant.compile()]
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_areas_take_turns_and_another_process_chooses_the_same_mutants() -> None:
     mutants = [*map(choose_mutant, range(40))]
     for mutant, area in zip(mutants, cycle(AREAS)):

@@ -73,6 +73,7 @@ def test_minority_stops_before_a_failed_replica_returns_and_replaces_it(seed: in
     assert not primary.accepts_writes()
 
 
+@pytest.mark.long
 @pytest.mark.exhaustive
 @pytest.mark.parametrize(("nodes", "durability"), [(28, "async"), (18, "sync")])
 def test_invariants_hold_on_shared_cores(nodes: int, durability: str) -> None:

@@ -38,7 +38,7 @@ def test_fixed_seeds_pass() -> None:
     assert len(find_traces(simulate(",".join(map(str, FIXED_SEEDS)), "--only=0-9"))) == len(FIXED_SEEDS)
 
 
-@pytest.mark.system
+@pytest.mark.long
 @pytest.mark.timeout(1800)  # Its seeds take four minutes of CPU time, which other tests share.
 def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
     traces = find_traces(simulate("20-29", "--jobs=2"))
@@ -49,7 +49,7 @@ def test_more_seeds_pass_and_have_the_same_traces_in_another_process() -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", [pytest.param("7,8", marks=pytest.mark.system), pytest.param("0-99", marks=pytest.mark.long)]
+    "seeds", [pytest.param("7", marks=pytest.mark.system), pytest.param("0-99", marks=pytest.mark.long)]
 )
 def test_planner_converges_under_faults(seeds: str) -> None:
     assert re.search(r" [1-9]\d* apply", simulate(seeds, "--fault", "apply", "--fault", "lose-volume"))

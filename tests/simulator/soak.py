@@ -83,7 +83,7 @@ def soak(
 ) -> Tally:
     """Run the chunks in `jobs` processes, appending a line for each to `report`."""
     total = Tally()
-    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool, report.open("a") as out:
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("forkserver")) as pool, report.open("a") as out:
         pending = {pool.submit(play, seeds, minutes, faults, durability): seeds for seeds in chunks}
         for future in as_completed(pending):
             seeds = pending[future]

@@ -70,6 +70,7 @@ def test_later_catalog_is_not_taken_for_a_damaged_one(tmp_path: Path) -> None:
         [*inspect_path(tmp_path)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("name", ["dump.rdb", "appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof"])
 def test_node_does_not_start_on_a_later_data_file(name: str, tmp_path: Path) -> None:

@@ -112,6 +112,7 @@ def test_cluster_starts_whole_and_its_backup_is_restored(copy: Copy, release: st
     check_cluster(cluster, names)
 
 
+@pytest.mark.exhaustive
 @releases_with("cluster")
 @pytest.mark.parametrize("lost", ["the AOFs", "the primaries' data", "the replicas' data"])
 def test_cluster_starts_whole_from_the_remaining_files_and_restarts(copy: Copy, release: str, lost: str) -> None:

@@ -65,6 +65,7 @@ async def use_every_recipe(client: Any) -> None:
         assert [(each.allowed, each.remaining) for each in decisions] == [(True, 1), (True, 0), (False, 0)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("decode_responses", [False, True])
 @pytest.mark.parametrize("kind", CLIENTS)

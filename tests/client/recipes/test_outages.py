@@ -205,6 +205,7 @@ def test_a_full_pool_is_not_an_outage(tmp_path: Path, monkeypatch: pytest.Monkey
             list(threads.map(check, clients))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.system
 @pytest.mark.parametrize("kind", CLUSTER_CLIENTS)
 def test_an_outage_affects_only_the_keys_of_its_shard(redis_cluster: LocalCluster, kind: str) -> None:

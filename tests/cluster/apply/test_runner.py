@@ -136,6 +136,7 @@ def test_spare_replaces_a_node_that_stays_down_but_not_one_that_restarts(world: 
     assert sorted(map(len, world.list_shards())) == [1, 1, 2, 2]
 
 
+@pytest.mark.long
 @in_cluster
 def test_replica_that_only_the_watcher_cannot_reach_is_not_replaced(world: World) -> None:
     start_runner(world, file_of(world.nodes, 2)).converge()
@@ -147,6 +148,7 @@ def test_replica_that_only_the_watcher_cannot_reach_is_not_replaced(world: World
     assert count_steps(world, "make") == before
 
 
+@pytest.mark.long
 @simulated(topology="cluster", shards=1, replicas=1)
 def test_reset_that_is_always_repeated_makes_the_repair_rare(world: World) -> None:
     start_runner(world, file_of(world.nodes, 1)).converge()
@@ -159,6 +161,7 @@ def test_reset_that_is_always_repeated_makes_the_repair_rare(world: World) -> No
     assert 3 <= count_steps(world, "make") <= 8
 
 
+@pytest.mark.long
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
     start_runner(world, file_of(world.nodes, 2)).converge()
@@ -172,6 +175,7 @@ def test_step_that_is_always_undone_becomes_rare(world: World) -> None:
     assert 3 <= count_steps(world, "promote") <= 6
 
 
+@pytest.mark.long
 @in_cluster
 def test_run_that_waits_for_nodes_does_not_override_a_later_file(world: World) -> None:
     start_runner(world, spec := file_of(world.nodes, 3)).converge()
@@ -191,6 +195,7 @@ def test_run_that_waits_for_nodes_does_not_override_a_later_file(world: World) -
     thread.join()
 
 
+@pytest.mark.long
 @in_cluster
 def test_run_keeps_waiting_while_another_process_moves_the_slots(world: World) -> None:
     move = MoveSlots.run
@@ -242,6 +247,7 @@ def test_no_copy_is_given_up_for_one_that_would_evict(world: World) -> None:
     assert not count_steps(world)
 
 
+@pytest.mark.long
 @in_one_shard
 def test_node_that_cannot_join_delays_no_repair(world: World) -> None:
     start_runner(world, file_of(world.nodes)).converge()

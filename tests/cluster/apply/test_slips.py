@@ -133,6 +133,7 @@ def test_node_that_forbids_config_joins_only_with_an_aof(world: World, has_aof: 
     assert ["rejects CONFIG GET" in loss.description for loss in losses] == ([] if has_aof else [True])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("remedy", ["flag", "setting"])
 @simulated(topology="cluster", shards=1, replicas=0)
 def test_node_that_is_too_small_does_not_become_a_replica(world: World, remedy: str) -> None:

@@ -159,6 +159,7 @@ def test_keys_that_only_a_replica_saves_move_only_to_a_shard_that_saves_them() -
         succeed(*reshard_words)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("remedy", ["flag", "setting"])
 def test_scale_adds_no_node_that_saves_nothing_to_a_cluster_that_saves(remedy: str) -> None:
     create("--nodes", 1, "--set", "save=''")

@@ -45,6 +45,7 @@ def test_a_new_cluster_with_a_password_and_a_gateway_port() -> None:
     assert "p@ss" not in "".join(path.read_text() for path in logs)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("options", "change"),
     [

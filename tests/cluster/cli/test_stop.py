@@ -163,6 +163,7 @@ def require_tracked(cluster: LaunchedCluster) -> None:
     assert process is not None and f"process_id:{process.pid}\\r" in str(call(cluster, "INFO", "server"))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("command", ["start", "restart"])
 def test_concurrent_commands_take_turns(cluster: LaunchedCluster, command: str) -> None:
     cluster.stop(cluster.nodes)

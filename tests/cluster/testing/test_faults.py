@@ -88,6 +88,7 @@ def site(started: tuple[str, Any]) -> Iterator[Site]:
         yield Site(*started, opened)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("fault", "runs"), [("disconnect", 0), ("unreachable", 0), ("lose-reply", 1), ("cut-reply", 1)]
 )
@@ -192,6 +193,7 @@ def test_a_demoted_server_takes_no_write(site: Site) -> None:
     assert ask(site.connect(), "INCR a") == [1 + (expected == 1)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("fault", "reply", "kept"), [("failover", CLOSED, 2), ("lossy-failover", 2, 1)])
 def test_a_failover_keeps_or_loses_exactly_the_last_write(site: Site, fault: str, reply: object, kept: int) -> None:
     old, client = site.primary, site.connect()
@@ -218,6 +220,7 @@ def test_paused_replicas_are_stale_and_then_catch_up(site: Site) -> None:
         assert ask(client, "WAIT 1 0") != [0]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("fault", "error"), [("move-slot", "MovedError"), ("half-move-slot", "AskError")])
 def test_a_slot_moves_with_its_keys(site: Site, fault: str, error: str) -> None:
     old, client = site.primary, site.connect()

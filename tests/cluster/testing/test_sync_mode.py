@@ -163,6 +163,7 @@ def test_taking_an_empty_open_slot_needs_the_override(cluster: LocalCluster) -> 
         target.call("CLUSTER", "SETSLOT", slot, "NODE", target.call("CLUSTER", "MYID"))
 
 
+@pytest.mark.long
 def test_moving_slot_finishes_after_failovers_and_an_exception(cluster: LocalCluster) -> None:
     primary, _, _ = roles(cluster)
     other_key = key_of_other_shard(cluster)

@@ -56,6 +56,7 @@ def release() -> int:
 """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "method",
     [
@@ -82,6 +83,7 @@ def test_bug_stops_the_node(processes: Processes, tmp_path: Path, method: str) -
     assert "Exiting: " in node.log() and "ZeroDivisionError" in node.log()
 
 
+@pytest.mark.long
 @pytest.mark.exhaustive
 @pytest.mark.parametrize("seed", range(4))
 def test_node_survives_a_senseless_member_and_starts_again(processes: Processes, seed: int) -> None:

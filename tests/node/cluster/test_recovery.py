@@ -82,6 +82,7 @@ def test_healthy_replica_beats_a_preferred_one_that_cannot_save(processes: Proce
     unhealthy.kill()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("appendonly", ["yes", "no"])
 @pytest.mark.parametrize("is_finished", [False, True])
 @in_virtual_time

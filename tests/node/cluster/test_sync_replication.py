@@ -553,6 +553,7 @@ def test_busy_replica_is_dropped_unless_writes_need_it(processes: Processes, min
     shard.replica.kill()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("mode", ["sync", "async"])
 @pytest.mark.parametrize("reply", ["ON", "OFF"])
 def test_write_waits_for_a_slow_command_on_the_primary(processes: Processes, mode: str, reply: str) -> None:

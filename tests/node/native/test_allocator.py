@@ -171,6 +171,7 @@ def _run(scenario: Callable[[], None]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "scenario",
     [

@@ -212,6 +212,7 @@ def copied_bytes(fill: Callable[[Keyspace], None]) -> int:
     return copied
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("fill", [strings, hashes, sorted_set, list_of_elements, stream_of_entries])
 def test_snapshot_child_copies_next_to_nothing(fill: Callable[[Keyspace], None]) -> None:
     """Use a fresh process: the child would reuse, and so copy, memory that earlier tests have freed."""

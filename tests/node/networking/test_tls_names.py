@@ -78,6 +78,7 @@ def test_nodes_and_tools_accept_the_name_that_a_member_announces(
         assert len(topology.members) == 2
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("hostname", "reason"), [("other", "mismatch"), ("a..b", "no certificate can have")])
 def test_nodes_reject_a_certificate_for_another_name(
     processes: Processes, certificates: Certificates, hostname: str, reason: str

@@ -126,6 +126,7 @@ def test_deleted_lock_file_is_replaced(processes: Processes, settings: dict[str,
         processes.node(dir=str(directory), **settings)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("has_second_left", [True, False])
 @pytest.mark.parametrize("appendfsync", ["always", "everysec"])
 def test_node_rebuilds_an_aof_that_another_node_has_taken(

@@ -136,7 +136,7 @@ PROBE = """function(_, args)
 end"""
 
 
-@pytest.mark.exhaustive
+@pytest.mark.long
 def test_no_function_can_be_made_to_crash_hang_or_copy_without_limit(
     make_node: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

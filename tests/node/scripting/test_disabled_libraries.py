@@ -116,6 +116,7 @@ def test_replica_syncs_and_restarts_with_a_failing_library(processes: Processes,
     check_disabled(replica.call, HUNGRY)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("tool", ["restore", "add-node", "import"])
 def test_tools_copy_a_failing_library(processes: Processes, tmp_path: Path, tool: str) -> None:
     def run(*arguments: object) -> str:

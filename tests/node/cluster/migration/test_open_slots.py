@@ -280,6 +280,7 @@ def add_empty_shard(processes: Processes, migration: Migration) -> ServerProcess
     return target
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("fault", ["kill", "kill and restart", "SIGTERM", "SHUTDOWN FAILOVER", "CLUSTER FAILOVER"])
 def test_replica_of_a_target_without_slots_takes_over(processes: Processes, fault: str) -> None:
     migration = Migration(processes)
@@ -386,6 +387,7 @@ def test_node_does_not_take_a_slot_with_keys_that_it_never_imported(processes: P
     assert migration.source.call("MGET", *KEYS) == KEYS
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("event", ["none", "failover", "restart"])
 def test_source_keeps_its_keys_when_the_target_takes_the_slot_by_force(processes: Processes, event: str) -> None:
     migration = Migration(processes, appendonly="yes")

@@ -99,6 +99,7 @@ def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes, mo
     assert target.call("GET", "k") == b"v"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("delay_us", [0, 3_000_000])
 def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Processes, delay_us: int) -> None:
     source, target = start_pair(processes, "aof", "rdb")
@@ -112,6 +113,7 @@ def test_write_that_the_source_saves_during_the_move_is_saved_too(processes: Pro
     assert target.call("GET", "k") == b"later"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("mode", ["rdb", "manual"])
 def test_write_that_only_a_replica_saves_during_the_move_is_saved_too(processes: Processes, mode: str) -> None:
     source, target = start_pair(processes, "rdb", "rdb")
@@ -165,6 +167,7 @@ def test_key_that_only_a_replica_has_saved_survives(processes: Processes, mode: 
     assert target.call("GET", "k") == b"v"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_by_key", [False, True])
 def test_replica_of_the_target_saves_before_the_handoff(processes: Processes, is_by_key: bool) -> None:
     source, target = start_pair(processes, "rdb", "rdb")

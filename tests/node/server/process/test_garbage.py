@@ -140,6 +140,7 @@ def garbage(node: ServerProcess) -> int:
     return int(node.call(b"DEBUG", b"COLLECT-GARBAGE"))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("cluster", ["no", "yes"])
 def test_repeated_commands_leave_no_garbage(processes: Processes, cluster: str) -> None:
     node = processes.node(enable_debug_command="yes", cluster_enabled=cluster)

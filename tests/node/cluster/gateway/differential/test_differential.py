@@ -37,6 +37,7 @@ def test_gateway_matches_standalone(oracle: Standalone, cluster: Cluster) -> Non
     explore(oracle, cluster, Counter(), random_seed=0, duration_s=6, examples=50)
 
 
+@pytest.mark.long
 def test_pure_python_gateway_matches_standalone_over_tls() -> None:
     with ExitStack() as stack:
         servers = Standalone(stack, pure_python=True), Cluster(stack, tls=True, pure_python=True)
