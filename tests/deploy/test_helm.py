@@ -53,6 +53,7 @@ def wait_for_pods(api: ControlPlane) -> dict[str, str]:
     return wait_until(find_pods, "all pods are ready", TIMEOUT_S)
 
 
+@pytest.mark.long
 def test_upgrades_keep_the_secrets_and_remove_pods_only_after_the_drain(api: ControlPlane, tmp_path: Path) -> None:
     def read_secrets() -> dict[str, str]:
         return api.read_files("secret", "db-auth") | api.read_files("secret", "db-tls")

@@ -167,6 +167,7 @@ def test_every_section_with_commands_has_a_fault() -> None:
     assert {*map(find_heading, blocks_for(Runner.RUNBOOK))} == FAULTS.keys()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.requires("bash")
 @pytest.mark.usefixtures("in_empty_directory")
 @pytest.mark.parametrize(("heading", "options", "cause_fault"), CASES)

@@ -72,6 +72,7 @@ async def test(async_redis_client, redis_faults):
 """
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("code", "releases", "finding"),
     [

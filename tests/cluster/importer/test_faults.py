@@ -40,6 +40,7 @@ def unpause(nodes: Sequence[ServerProcess]) -> None:
         node.call("CLIENT", "UNPAUSE")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("durability", ["async", "sync"])
 def test_importer_and_a_primary_on_each_side_are_killed(
     processes: Processes, start_import: StartImport, durability: Durability

@@ -14,6 +14,7 @@ LONG = [pytest.mark.long, pytest.mark.timeout(3600)]
 PAIRS = [*combinations_with_replacement(["JOIN", "REMOVAL", "RESET"], 2)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("first", "second", "fetches"), [("JOIN", "REMOVAL", 0), *(pytest.param(*pair, 1, marks=LONG) for pair in PAIRS)]
 )
@@ -22,6 +23,7 @@ def test_version_has_one_content(tmp_path: Path, first: str, second: str, fetche
     assert is_proof(report), report
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("guard", "event"),
     [

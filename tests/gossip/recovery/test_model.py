@@ -24,6 +24,7 @@ def test_rule_is_safe_and_free_of_deadlock(tmp_path: Path, is_sync: bool, faults
     assert is_proof(report), report
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("guard", "is_sync", "violation"),
     [
