@@ -18,7 +18,7 @@ from .catalog import measure_catalog
 from .clients import load
 from .clients.libraries import LIBRARIES
 from .clients.measure import measure_clients
-from .durability import measure_pauses, measure_throughput
+from .durability import measure_durable_writes, measure_pauses, measure_throughput
 from .failover import FAULTS, measure_failover
 from .fault_sweep import measure_fault_sweeps
 from .fixtures import measure_fixture
@@ -43,7 +43,7 @@ from .workloads import DATA_SETS, MODULE_WORKLOADS, PATTERNS, PRODUCTION_WORKLOA
 
 SECTIONS = (
     *("workloads", "production", "latency", "commands", "modules", "redis-benchmark", "clients"),
-    *("patterns", "light-load", "fixtures", "fault-sweep"),
+    *("patterns", "light-load", "fixtures", "fault-sweep", "durable-writes"),
     *("memory", "failover", "large-cluster", "sentinel", "durability", "bulk", "timeseries", "search", "catalog"),
 )
 SLOW_ROUNDS_MAX = 3
@@ -194,6 +194,8 @@ def _run_other_sections(
         yield report.render_sentinel(
             {name: measure_sentinels(programs[name], redis) for name in (report.OURS, report.REDIS)}
         )
+    if "durable-writes" in sections:
+        yield report.render_durable_writes(measure_durable_writes(programs, report.OURS, rounds))
     if "durability" in sections:
         loads = measure_throughput(programs[report.OURS], programs[report.REDIS], rounds)
         yield report.render_durability(loads, measure_pauses(programs[report.OURS], min(rounds, SLOW_ROUNDS_MAX)))

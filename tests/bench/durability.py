@@ -1,27 +1,27 @@
-"""Compare synchronous replication with asynchronous replication, and with Redis's WAIT."""
+"""Compare synchronous replication with asynchronous replication, and durable writes with those of the peers."""
 
-import select
 import signal
-import socket
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
-from random import Random
-from statistics import quantiles
+from itertools import product
 
-from pyredis_cluster.client.protocol.resp import encode_commands
-from pyredis_cluster.errors import OperatorError
-
+from .closed_loop import Client, Group, Load, add_read_keys, compile_client
 from .failover import time_until_write
-from .servers import HOST, Samples, Server, form_shard, run_server, wait_for_replica
+from .servers import HOST, Programs, Samples, Server, form_shard, run_server, wait_for_replica
 
 ASYNC, SYNC, REDIS_WAIT = CONTENDERS = ("async", "sync", "Redis with WAIT")
 CLIENTS = 50
-DEPTHS = (1, 16)
-KEYS = 10_000
-VALUE = b"v" * 100
-ROUND_S = 1.0
+THROUGHPUT_TESTS = {
+    f"{command}, pipelines of {depth}": [Group(command.encode(), CLIENTS, depth)]
+    for command, depth in product(("SET", "GET"), (1, 16))
+}
+DURABLE_TESTS = {
+    "One writer": [Group(b"SET", 1)],
+    f"{CLIENTS} writers": [Group(b"SET", CLIENTS)],
+    f"{CLIENTS} writers, pipelines of 16": [Group(b"SET", CLIENTS, 16)],
+    "10 readers, beside 10 writers": [Group(b"GET", 10), Group(b"SET", 10)],
+}
+DURABLE = {"appendonly": "yes", "appendfsync": "always", "auto-aof-rewrite-percentage": "0"}
 FAULTS = {
     "Primary killed": ("primary", signal.SIGKILL),
     "Primary frozen": ("primary", signal.SIGSTOP),
@@ -29,32 +29,48 @@ FAULTS = {
     "Replica frozen": ("replica", signal.SIGSTOP),
 }
 
-
-@dataclass(frozen=True, slots=True)
-class Load:
-    """The result of one round. The latencies are those of a whole pipeline."""
-
-    commands_per_s: float
-    p50_ms: float
-    p99_ms: float
+Results = dict[str, dict[str, list[Load]]]
+"""The rounds of each contender, by the name of the test."""
 
 
-def measure_throughput(ours: Sequence[str], redis: Sequence[str], rounds: int) -> dict[str, dict[str, list[Load]]]:
-    """Return the rounds of each contender, by the name of the test."""
-    results: dict[str, dict[str, list[Load]]] = {}
+def measure_throughput(ours: Sequence[str], redis: Sequence[str], rounds: int) -> Results:
+    """Measure a primary with a replica, without persistence."""
     with ExitStack() as stack:
-        primaries = {mode: stack.enter_context(_run_shard(ours, mode))[0] for mode in (ASYNC, SYNC)}
-        primaries[REDIS_WAIT] = stack.enter_context(_run_redis(redis))
-        for primary in primaries.values():
-            for number in range(KEYS):
-                primary.link.call("SET", _key(number), VALUE)
-        for command in (b"SET", b"GET"):
-            for depth in DEPTHS:
-                loads = results[f"{command.decode()}, pipelines of {depth}"] = {name: [] for name in primaries}
-                for _ in range(rounds):
-                    for name, primary in primaries.items():
-                        waits = name == REDIS_WAIT and command == b"SET"
-                        loads[name].append(_run_load(primary.port, command, depth, waits=waits))
+        shards = {mode: stack.enter_context(_run_shard(ours, mode)) for mode in (ASYNC, SYNC)}
+        shards[REDIS_WAIT] = stack.enter_context(_run_peers(redis))
+        return _take_turns(stack.enter_context(compile_client()), shards, THROUGHPUT_TESTS, {REDIS_WAIT}, rounds)
+
+
+def measure_durable_writes(programs: Programs, ours: str, rounds: int) -> dict[str, Results]:
+    """Return the results with `appendfsync always`, by the name of the topology and the disk."""
+    results = {}
+    with compile_client() as client:
+        for has_replica, (disk, prefix) in product((True, False), {"this": [], "slow": client.slow_disk}.items()):
+            with ExitStack() as stack:
+                shards: dict[str, Sequence[Server]] = {}
+                for name, program in programs.items():
+                    command = [*prefix, *program]
+                    if not has_replica:
+                        shards[name] = [stack.enter_context(run_server(command, DURABLE))]
+                    else:
+                        shard = _run_shard(command, SYNC, DURABLE) if name == ours else _run_peers(command, DURABLE)
+                        shards[name] = stack.enter_context(shard)
+                waiting = shards.keys() - {ours} if has_replica else set()
+                label = f"{'With a replica' if has_replica else 'Standalone'}, {disk} disk"
+                results[label] = _take_turns(client, shards, DURABLE_TESTS, waiting, rounds)
+    return results
+
+
+def _take_turns(
+    client: Client, shards: Mapping[str, Sequence[Server]], tests: Mapping[str, Sequence[Group]], waiting: set[str],
+    rounds: int,
+) -> Results:  # fmt: skip
+    """Run each test on each shard's first server. The contenders in `waiting` get WAIT after their writes."""
+    for primary, *_ in shards.values():
+        add_read_keys(primary)
+    results: Results = {label: {name: [] for name in shards} for label in tests}
+    for (label, groups), _, (name, servers) in product(tests.items(), range(rounds), shards.items()):
+        results[label][name].append(client.run(servers, groups, waits=name in waiting))
     return results
 
 
@@ -74,9 +90,9 @@ def measure_pauses(ours: Sequence[str], rounds: int) -> dict[str, Samples]:
 
 
 @contextmanager
-def _run_shard(program: Sequence[str], mode: str) -> Iterator[tuple[Server, Server]]:
+def _run_shard(program: Sequence[str], mode: str, more: Mapping[str, str] = {}) -> Iterator[tuple[Server, Server]]:
     """Yield a primary with all slots and its replica. A witness completes the cluster."""
-    directives = {"cluster-enabled": "yes", "cluster-durability": mode, "repl-diskless-sync-delay": "0"}
+    directives = {"cluster-enabled": "yes", "cluster-durability": mode, "repl-diskless-sync-delay": "0", **more}
     with ExitStack() as stack:
         primary, replica = (stack.enter_context(run_server(program, directives)) for _ in range(2))
         witness = stack.enter_context(run_server(program, directives | {"cluster-witness": "yes"}))
@@ -85,49 +101,10 @@ def _run_shard(program: Sequence[str], mode: str) -> Iterator[tuple[Server, Serv
 
 
 @contextmanager
-def _run_redis(program: Sequence[str]) -> Iterator[Server]:
+def _run_peers(program: Sequence[str], more: Mapping[str, str] = {}) -> Iterator[tuple[Server, Server]]:
     with (
-        run_server(program, {"repl-diskless-sync-delay": "0"}) as primary,
-        run_server(program, {"replicaof": f"{HOST} {primary.port}"}) as replica,
+        run_server(program, {"repl-diskless-sync-delay": "0", **more}) as primary,
+        run_server(program, {"replicaof": f"{HOST} {primary.port}", **more}) as replica,
     ):
         wait_for_replica(primary, replica)
-        yield primary
-
-
-def _key(number: int) -> bytes:
-    return b"key:%05d" % number
-
-
-def _run_load(port: int, command: bytes, depth: int, *, waits: bool) -> Load:
-    """Keep one pipeline in flight on each connection for ROUND_S. With `waits`, each ends with WAIT."""
-    rng = Random(0)
-    arguments, reply = ([VALUE], b"+OK\r\n") if command == b"SET" else ([], b"$%d\r\n%b\r\n" % (len(VALUE), VALUE))
-    last, expected = ([[b"WAIT", b"1", b"0"]], reply * depth + b":1\r\n") if waits else ([], reply * depth)
-    requests = [
-        encode_commands([*([command, _key(rng.randrange(KEYS)), *arguments] for _ in range(depth)), *last])
-        for _ in range(KEYS // depth)
-    ]
-    latencies_s: list[float] = []
-    with ExitStack() as stack, select.epoll() as epoll:
-        sockets = [stack.enter_context(socket.create_connection((HOST, port))) for _ in range(CLIENTS)]
-        start_s = now_s = time.perf_counter()
-        in_flight = {sock.fileno(): (sock, start_s, b"") for sock in sockets}
-        for sock in sockets:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            epoll.register(sock, select.EPOLLIN)
-            sock.sendall(requests[0])
-        while now_s - start_s < ROUND_S:
-            for fd, _ in epoll.poll(ROUND_S):
-                sock, sent_s, received = in_flight[fd]
-                chunk = sock.recv(1 << 16)
-                received += chunk
-                if received == expected:
-                    latencies_s.append((now_s := time.perf_counter()) - sent_s)
-                    sock.sendall(requests[len(latencies_s) % len(requests)])
-                    sent_s, received = now_s, b""
-                elif not chunk or not expected.startswith(received):
-                    raise OperatorError(f"unexpected reply to {command.decode()}: {received[:100]!r}")
-                in_flight[fd] = sock, sent_s, received
-            now_s = time.perf_counter()
-    percentiles = quantiles(latencies_s, n=100)
-    return Load(len(latencies_s) * depth / (now_s - start_s), percentiles[49] * 1000, percentiles[98] * 1000)
+        yield primary, replica

@@ -9,7 +9,18 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import geometric_mean, median
 
-from . import catalog, durability, fault_sweep, fixtures, indexes, large_cluster, sentinel, sizes, timeseries
+from . import (
+    catalog,
+    closed_loop,
+    durability,
+    fault_sweep,
+    fixtures,
+    indexes,
+    large_cluster,
+    sentinel,
+    sizes,
+    timeseries,
+)
 from .chart import Line, render_chart, render_panels
 from .clients import libraries, load
 from .clients.measure import SHARDS, Results
@@ -321,9 +332,33 @@ The machine's five-minute load average was {os.getloadavg()[1]:.1f}.
 """
 
 
-def render_durability(
-    loads: Mapping[str, Mapping[str, Sequence[durability.Load]]], pauses: Mapping[str, Samples]
-) -> str:
+def render_durable_writes(results: Mapping[str, durability.Results]) -> str:
+    rows = []
+    for setup, tests in results.items():
+        rows.append([f"**{setup}**", *[""] * 5])
+        for label, loads in tests.items():
+            peer = max(REDIS, VALKEY, key=lambda name: median(load.commands_per_s for load in loads[name]))
+            pairs = zip(loads[OURS], loads[peer], strict=True)
+            ratio = _spread([ours.commands_per_s / theirs.commands_per_s for ours, theirs in pairs], ".2f", _TIMES)
+            ours, theirs = (closed_loop.Load(*map(median, zip(*loads[name], strict=True))) for name in (OURS, peer))
+            rows.append([
+                label, f"{ours.commands_per_s:,.0f}", f"{theirs.commands_per_s:,.0f} ({peer})", ratio,
+                f"{ours.p99_ms:.2f} / {theirs.p99_ms:.2f}", f"{ours.cpu_us:.1f} / {theirs.cpu_us:.1f}",
+            ])  # fmt: skip
+    return f"""## Durable writes
+
+Every server has `appendfsync always`. With a replica, {OURS} is in sync mode, and the peer gets `WAIT 1 0` after each
+pipeline of writes. The peer is the faster of Redis and Valkey. A C client sends SETs of {len(closed_loop.VALUE)} bytes,
+and each connection waits for its reply. Readers GET keys that are not being written, and their row counts only reads.
+The slow disk adds {closed_loop.FSYNC_DELAY_MS} ms to each fsync. The client and the servers share the machine's cores,
+and **a higher ratio is better**.
+The CPU time is that of the primary and the replica together, per read or write.
+
+{_table(["", "Commands/s", "The peer's", "Ratio", "p99, ms: ours / the peer's", "CPU, µs: ours / the peer's"], rows)}
+"""
+
+
+def render_durability(loads: durability.Results, pauses: Mapping[str, Samples]) -> str:
     rows = []
     for label, results in loads.items():
         for name, rounds in results.items():
@@ -341,8 +376,8 @@ def render_durability(
     pause_rows = [[label, *(_spread(samples[mode], ".3f") for mode in modes)] for label, samples in pauses.items()]
     return f"""## Synchronous replication
 
-One primary and one replica, without persistence. {durability.CLIENTS} connections of one Python process send
-{len(durability.VALUE)}-byte values. The client and both nodes share the machine's cores, so these figures depend on
+One primary and one replica, without persistence. {durability.CLIENTS} connections of a C client send
+{len(closed_loop.VALUE)}-byte values. The client and both nodes share the machine's cores, so these figures depend on
 other load, and **higher throughput is better**. Redis gets one `WAIT 1 0` after each pipeline of writes. It does not
 check that it is still the primary, so its reads can be stale. Latencies are those of a whole pipeline.
 

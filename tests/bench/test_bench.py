@@ -15,7 +15,7 @@ from pyredis_cluster.client.protocol.resp import encode_commands, to_args
 from pyredis_cluster.errors import LaunchError, OperatorError
 from pyredis_cluster.node.commands.table import discover
 
-from tests.bench import bulk, durability, fixtures, report, resources, sizes, sweep
+from tests.bench import bulk, closed_loop, durability, fixtures, report, resources, sizes, sweep
 from tests.bench.chart import render_chart
 from tests.bench.clients import libraries
 from tests.bench.clients.measure import measure_clients
@@ -173,7 +173,17 @@ def test_failover_is_measured() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.requires("redis-server")
+@pytest.mark.requires("redis-server", "gcc")
+def test_durable_writes_wait_for_the_slow_disk() -> None:
+    programs = dict.fromkeys(report.SERVERS, (require("redis-server"),)) | {report.OURS: NODE}
+    results = durability.measure_durable_writes(programs, report.OURS, rounds=1)
+    for setup in ("With a replica, slow disk", "Standalone, slow disk"):
+        assert all(load.p50_ms > closed_loop.FSYNC_DELAY_MS for [load] in results[setup]["One writer"].values())
+    assert re.search(r"One writer \| [\d,]+ \| [\d,]+ \((Redis|Valkey)\)", report.render_durable_writes(results))
+
+
+@pytest.mark.long
+@pytest.mark.requires("redis-server", "gcc")
 def test_durability_is_measured() -> None:
     loads = durability.measure_throughput(NODE, [require("redis-server")], rounds=1)
     pauses = durability.measure_pauses(NODE, rounds=1)
