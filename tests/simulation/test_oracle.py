@@ -9,14 +9,85 @@ from pyredis_cluster.node.protocol.reply import OK
 
 from tests.node.sentinel.group import kill, request_failover
 from tests.simulator.nodes import checks
+from tests.simulator.nodes.edits import intercept
 from tests.simulator.nodes.faults.state_files import put_file, read_file
+from tests.simulator.nodes.machine.disk import File
 from tests.simulator.nodes.script import read_set_aside, settle, wait_for
 from tests.simulator.nodes.stage import Stage
 from tests.simulator.nodes.truth import Truth
+from tests.simulator.nodes.truth.copies import Reply
 from tests.simulator.nodes.world import DATA_DIRECTORY, World
 from tests.support.simulated import simulated
 
 pytestmark = pytest.mark.exhaustive
+
+
+def record_replies(truth: Truth) -> list[Reply]:
+    """Return a list that gets each reply which the oracle checks."""
+    replies: list[Reply] = []
+    intercept(truth.replies, "check", lambda check, copy, reply: (replies.append(reply), check(copy, reply)))
+    return replies
+
+
+@pytest.mark.parametrize(
+    ("commands", "depth"),
+    [
+        ("GET missing", 0),
+        ("GET a", 1),
+        ("MGET a b", 2),
+        ("SETNX b 9", 2),
+        ("LLEN b", 2),
+        ("EXISTS deleted", 5),
+        ("SORT_RO names BY nosort GET *", 5),
+        ("MULTI; GET b; GET a; EXEC", 2),
+        ("MULTI; SELECT 1; GET a; EXEC", 0),
+        ("WATCH b; MULTI; GET a; EXEC", 1),
+        ("EVAL return(redis.call('GET','b')) 1 a", 2),
+        ("EVAL return(redis.call('DBSIZE')) 1 a", 6),
+        ("MULTI; GET a; RANDOMKEY; EXEC", 6),
+        ("SCAN 0", 6),
+        ("SET a 1", 6),
+        ("SET a 2", 7),
+        ("FLUSHDB; GET a", 7),
+        ("SWAPDB 0 1; GET a", 7),
+        ("SWAPDB 0 1; GET missing", 0),
+    ],
+)
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_reply_reveals_the_last_change_of_what_it_has_looked_at(world: World, commands: str, depth: int) -> None:
+    replies, [node] = record_replies(Truth(world)), world.data_nodes
+    for write in ("SET a 1", "SET b 1", "SADD names deleted", "SET deleted 1", "DEL deleted", "SET latest 1"):
+        node.call(*write.split())
+    with node.connect() as connection:
+        connection.pipeline([each.split() for each in commands.split("; ")])
+    assert replies[-1].revealed.depth == depth
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_failed_watch_and_expiry_are_revealed_by_each_reply_of_a_pipeline(world: World) -> None:
+    replies, [node] = record_replies(Truth(world)), world.data_nodes
+    with node.connect() as connection:
+        connection.call("WATCH", "watched")
+        node.call("SET", "watched", 1)
+        node.call("SET", "expiring", 1, "PX", 1)
+        wait_for(world, lambda: node.data.keyspace.expired_keys)
+        node.call("SET", "latest", 1)
+        connection.pipeline([["GET", "expiring"], ["MULTI"], ["EXEC"], ["GET", "missing"]])
+    assert [(each.command, each.revealed.depth) for each in replies[-3:]] == [("get", 3), ("exec", 1), ("get", 0)]
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_read_may_not_reveal_an_unsynced_expiry(world: World) -> None:
+    _, [node], failures = Truth(world), world.data_nodes, []
+    node.call("MSET", "quiet", 1, "expiring", 1)
+    node.call("PEXPIRE", "expiring", 50)
+    world.timeline.fail = lambda kind, text: failures.append(text) if "answered" in text else None
+    File.prepare_sync = lambda file: lambda: None
+    wait_for(world, lambda: node.data.keyspace.expired_keys)
+    node.call("GET", "quiet")
+    assert not failures
+    node.call("GET", "expiring")
+    assert "but its disk has only" in failures[0]
 
 
 @simulated(topology="cluster", shards=3, replicas=0, persistence="rdb")

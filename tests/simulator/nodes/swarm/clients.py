@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 from contextlib import closing
-from itertools import count, islice
+from itertools import chain, count, islice
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyredis_cluster.admin.plan import Address
 from pyredis_cluster.chaos.workloads import tag_slot
@@ -20,6 +20,7 @@ from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.errors import OperatorError
 
+from ..machine.scheduler import Waitable
 from ..timeline import Violation
 from ..world import World
 from .generator import DATABASES, Generator, Mix, Request
@@ -29,6 +30,14 @@ PIPELINE_REQUESTS = (10, 30, 60, 90)
 """In a single shard. More shards get more pipelines, and so shorter ones."""
 
 _tokens = count()
+
+
+class Pipeline(NamedTuple):
+    """Requests that a client is sending to a node."""
+
+    address: Address
+    database: int
+    requests: list[Request]
 
 
 class SwarmClient:
@@ -41,6 +50,7 @@ class SwarmClient:
         self._gateways = gateways
         self._rng = rng
         self._connection: Connection | None = None
+        self._address: Address | None = None
         self._moved_to: Address | None = None
         self._database = 0
 
@@ -54,9 +64,9 @@ class SwarmClient:
         raise NotImplementedError
 
     def _reconnect(self) -> Connection:
-        address, self._moved_to = self._moved_to or self._choose_address(), None
+        self._address, self._moved_to = self._moved_to or self._choose_address(), None
         self._database = self._rng.choices(DATABASES, [3, 1])[0]
-        self._connection = self._connect(address)
+        self._connection = self._connect(self._address)
         return self._connection
 
     def _choose_address(self) -> Address:
@@ -89,12 +99,24 @@ class SwarmClient:
             connection.close()
 
 
-class PipelineClient(SwarmClient):
-    """Sends a pipeline on each tick, and checks that each command gets one reply."""
+class PipelineClient(SwarmClient, Waitable):
+    """Sends a pipeline on each tick.
+
+    Attributes:
+        latest: Its last pipeline. It notifies its watchers just before it sends one.
+    """
+
+    def __init__(self, world: World, tag: str, generator: Generator, gateways: Sequence[Address], rng: Random) -> None:
+        SwarmClient.__init__(self, world, tag, generator, gateways, rng)
+        Waitable.__init__(self)
+        self.latest: Pipeline | None = None
 
     def _send(self, connection: Connection, mix: Mix) -> None:
         size = self._rng.choice(PIPELINE_REQUESTS) // self._world.settings.shards
         requests = [self._generator.generate(mix, self._database) for _ in range(size)]
+        assert self._address is not None
+        self.latest = Pipeline(self._address, self._database, requests)
+        self.notify()
         replies = self._exchange(connection, requests)
         if target := _find_redirect(replies, AskError):
             remaining = iter(replies)
@@ -104,18 +126,30 @@ class PipelineClient(SwarmClient):
         self._leave_if_redirected(replies)
 
     def _exchange(self, connection: Connection, requests: list[Request]) -> list[Any]:
-        commands = [command for request in requests for command in request]
-        token = f"token {next(_tokens)}"  # The error quotes it, whatever state the node is in.
-        try:
-            connection.exchange(encode_commands([*commands, [token.encode()]]), len(commands) + 1)
-        finally:
-            replies = connection.wire.replies
-            has_token = bool(replies) and isinstance(replies[-1], ResponseError) and token in str(replies[-1])
-            if has_token != (len(replies) > len(commands)):
-                raise Violation("wrong-reply-count", f"{commands} got {replies}")
-        for command, reply in zip(commands, replies, strict=False):
+        replies = _exchange(connection, requests)
+        for command, reply in zip(chain.from_iterable(requests), replies, strict=False):
             self._generator.observe(command, reply)
         return replies
+
+
+class ReadingClient(SwarmClient):
+    """Reads on the node and in the database of another client's pipeline, whose writes may be uncommitted."""
+
+    _is_watching = False
+
+    def read_beside(self, pipeline: Pipeline) -> None:
+        if (self._address, self._database) != (pipeline.address, pipeline.database):
+            self.close()
+        self._address, self._database = pipeline.address, pipeline.database
+        requests = self._generator.generate_reads(pipeline.requests, is_watching=self._is_watching)
+        self._is_watching = requests[-1][0][0] == b"WATCH"
+        try:
+            if self._connection is None:
+                self._connection = self._connect(pipeline.address)
+                requests.append(self._generator.generate_quiet_fill())
+            _exchange(self._connection, requests)
+        except ClientError, OperatorError:
+            self.close()
 
 
 class BlockingClient(SwarmClient):
@@ -135,6 +169,20 @@ class BlockingClient(SwarmClient):
     def close(self) -> None:
         self._is_waiting = False
         super().close()
+
+
+def _exchange(connection: Connection, requests: list[Request]) -> list[Any]:
+    """Send a pipeline, and check that each command gets one reply."""
+    commands = [*chain.from_iterable(requests)]
+    token = f"token {next(_tokens)}"  # The error quotes it, whatever state the node is in.
+    try:
+        connection.exchange(encode_commands([*commands, [token.encode()]]), len(commands) + 1)
+    finally:
+        replies: list[Any] = connection.wire.replies
+        has_token = bool(replies) and isinstance(replies[-1], ResponseError) and token in str(replies[-1])
+        if has_token != (len(replies) > len(commands)):
+            raise Violation("wrong-reply-count", f"{commands} got {replies}")
+    return replies
 
 
 def _find_redirect(replies: Sequence[Any], kind: type[RedirectError]) -> Address | None:

@@ -2,7 +2,7 @@
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Self
@@ -12,6 +12,9 @@ from .templates import (
     FAMILIES,
     KEY_COMMANDS,
     LONG_TIMEOUTS,
+    QUIET_FILL,
+    QUIET_READS,
+    READS,
     SERVER_COMMANDS,
     VARIABLES,
     WIPING_COMMANDS,
@@ -27,14 +30,17 @@ USES_PER_KEY = 30
 FILL_RATE = 0.35
 WRAP_RATE = 0.15
 RARE_RATE = 0.015
+WATCH_RATE = 0.2
 WRAPPERS = ("MULTI", "EVAL", "EVALSHA", "FCALL")
+READ_WRAPPERS = ("MULTI", "EVAL", "EVAL_RO")
 
 _RUN_ALL = b"""local at, reply = 1
 while ARGV[at] do reply = redis.pcall(unpack(ARGV, at + 1, at + ARGV[at])) at = at + ARGV[at] + 1 end
 return reply"""
 """Runs the commands in its arguments. Each follows its number of words."""
 _LIBRARY = b"#!lua name=swarm\nredis.register_function('run_all', function(KEYS, ARGV) %s end)" % _RUN_ALL
-_SCRIPTS = {"EVAL": _RUN_ALL, "EVALSHA": hashlib.sha1(_RUN_ALL).hexdigest().encode(), "FCALL": b"run_all"}
+_SCRIPTS = {"EVALSHA": hashlib.sha1(_RUN_ALL).hexdigest().encode(), "FCALL": b"run_all"}
+"""How the commands that need a loaded script name it."""
 _DUMPS = {
     b"DUMP": "dumped",
     b"FUNCTION": "dumped-functions",
@@ -51,6 +57,11 @@ _BLOCKING = [
 
 Request = list[Command]
 """Commands that belong together, such as a transaction."""
+
+
+def _encode_arguments(commands: list[Command], keys: list[bytes]) -> list[bytes]:
+    """Return the arguments with which `_RUN_ALL` declares these keys and runs these commands."""
+    return [b"%d" % len(keys), *keys, *(word for command in commands for word in (b"%d" % len(command), *command))]
 
 
 @dataclass(frozen=True)
@@ -97,6 +108,7 @@ class Generator:
             "database": [*parse("|".join(map(str, DATABASES)))],
             "key-pattern": [self._prefix + b"string:*"],
             "result": [self._prefix + b"list:0"],
+            **{name: [self._prefix + name.encode()] for name in ("quiet", "missing", "digits")},
             "dumped": [b""],
             "dumped-functions": [b""],
             "bloom-chunk": [b"1", b""],
@@ -123,6 +135,38 @@ class Generator:
         self._choose_keys(family, mix.keys + 1)  # The last one is not in use yet.
         [command] = self._expand(template, LONG_TIMEOUTS)
         return command
+
+    def generate_quiet_fill(self) -> Request:
+        """Return the commands that create the keys which are only read afterwards."""
+        return self._expand(QUIET_FILL)
+
+    def generate_reads(self, writes: list[Request], *, is_watching: bool) -> list[Request]:
+        """Return a few requests that change nothing, of which one looks at the keys of another client's `writes`.
+
+        Replies stay in order, so a second such request would wait behind the first, and could show no mistake.
+
+        Args:
+            is_watching: Whether the client's previous request was the WATCH with which this list may end.
+        """
+        rng = self._rng
+        written = self._list_keys(word for request in writes for command in request for word in command)
+        for name in ("other", "key"):
+            self._variables[name] = [key := rng.choice(written or [self._prefix + b"missing"])]
+        self._variables["similar-keys"] = [key[:-1] + b"*"]
+        quiet, read = self._expand(QUIET_READS), self._expand(rng.choice(split_lines(READS)))
+        match "watched" if is_watching else rng.choice(["alone", "alone", "wrapped", "undeclared"]):
+            case "wrapped":
+                read = self._wrap(rng.sample([*quiet, *read], 2), rng.choice(READ_WRAPPERS))
+            case "undeclared":
+                declared = rng.choice([[], [self._prefix + b"quiet"]])
+                read = [[rng.choice([b"EVAL", b"EVAL_RO"]), _RUN_ALL, *_encode_arguments(read, declared)]]
+            case "watched":
+                read = self._wrap(quiet, "MULTI")
+        before, after = ([quiet] * rng.randint(0, 1) for _ in range(2))
+        return [*before, read, *after, *[[[b"WATCH", key]]] * (rng.random() < WATCH_RATE)]
+
+    def _list_keys(self, words: Iterable[bytes]) -> list[bytes]:
+        return [*dict.fromkeys(word for word in words if word.startswith(self._prefix) and not word.endswith(b"*"))]
 
     def observe(self, command: Command, reply: Any) -> None:
         """Keep a dump for the commands that restore one."""
@@ -156,9 +200,8 @@ class Generator:
     def _wrap(self, commands: list[Command], wrapper: str) -> Request:
         if wrapper == "MULTI":
             return [[b"MULTI"], *commands, [b"EXEC"]]
-        words = [word for command in commands for word in (b"%d" % len(command), *command)]
-        keys = dict.fromkeys(word for word in words if word.startswith(self._prefix) and not word.endswith(b"*"))
-        call = [wrapper.encode(), _SCRIPTS[wrapper], b"%d" % len(keys), *keys, *words]
-        if wrapper == "EVAL" or self._rng.random() > 0.2:
+        keys = self._list_keys(word for command in commands for word in command)
+        call = [wrapper.encode(), _SCRIPTS.get(wrapper, _RUN_ALL), *_encode_arguments(commands, keys)]
+        if wrapper not in _SCRIPTS or self._rng.random() > 0.2:
             return [call]
         return [[b"FUNCTION", b"LOAD", _LIBRARY] if wrapper == "FCALL" else [b"SCRIPT", b"LOAD", _RUN_ALL], call]

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import cycle
+from math import inf
 
 from pyredis_cluster.admin.plan import Address
 
@@ -12,7 +13,7 @@ from ..machine.process import UNIX_START_NS, Machine
 from ..machine.scheduler import Waitable
 from ..timeline import Timeline
 from ..world import Node, World
-from .clients import BlockingClient, PipelineClient
+from .clients import BlockingClient, PipelineClient, ReadingClient
 from .generator import Generator, Mix
 
 IDLE_PAUSE_MAX_S = 3.0
@@ -20,6 +21,9 @@ BUSY_PAUSES_MAX_S = (0.0002, 0.002, 0.005, 0.03)
 """What a client is to interrupt may take anything from a round trip to many."""
 PIPELINES_PER_MIGRATION_STEP = 2
 PIPELINES_PER_HAMMER = 8
+READERS_PER_LANE = 2
+READ_DELAY_MAX_S = 0.0005
+"""About the time that a node takes to run a pipeline."""
 
 _BEGINNINGS = re.compile(
     "started by pid|Partial resynchronization request|MASTER MODE|FAILOVER requested|Manual failover|election"
@@ -41,6 +45,7 @@ class _Lane(Waitable):
         generator = Generator(tag, rng, lambda: (UNIX_START_NS + world.scheduler.now_ns) // 10**6)
         self.writer = PipelineClient(world, tag, generator, gateways, rng)
         self.waiter = BlockingClient(world, tag, generator, gateways, rng)
+        self.readers = [ReadingClient(world, tag, generator, gateways, rng) for _ in range(READERS_PER_LANE)]
         self.due = 0
 
     def hurry(self, pipelines: int) -> None:
@@ -69,12 +74,15 @@ class Swarm:
         self._mix = mix = Mix.choose(self._rng, wipes_databases=self._wipes_databases)
         self._world.timeline.note("", f"[the swarm uses {mix}]")
         self._is_running = True
-        placed = zip(cycle(self._world.applications), self._lanes)
-        threads = [process.spawn("swarm", partial(self._run, lane, mix)) for process, lane in placed]
+        threads = []
+        for process, lane in zip(cycle(self._world.applications), self._lanes):
+            threads += (process.spawn("reader", partial(self._read, lane, reader)) for reader in lane.readers)
+            threads.append(process.spawn("swarm", partial(self._run, lane, mix)))
         yield
         self._is_running = False
         for lane in self._lanes:
             lane.notify()
+            lane.writer.notify()
         for thread in threads:
             thread.join()
 
@@ -91,6 +99,15 @@ class Swarm:
             if self._is_running and not lane.due:
                 scheduler.wait_for_change(lane, rng.uniform(0, IDLE_PAUSE_MAX_S) * self._world.settings.slowdown)
             scheduler.sleep(rng.uniform(0, rng.choice(BUSY_PAUSES_MAX_S)))
+
+    def _read(self, lane: _Lane, reader: ReadingClient) -> None:
+        """Follow each of the writer's pipelines so closely that the reads arrive before its writes are committed."""
+        world = self._world
+        while self._is_running:
+            world.scheduler.wait_for_change(lane.writer, inf)
+            if self._is_running and (pipeline := lane.writer.latest):
+                world.scheduler.sleep(lane.rng.uniform(0, 2 * world.network.latency_s + READ_DELAY_MAX_S))
+                reader.read_beside(pipeline)
 
     @contextmanager
     def pausing(self, word: str) -> Iterator[None]:
@@ -137,5 +154,5 @@ class Swarm:
 
     def close(self) -> None:
         for lane in self._lanes:
-            lane.writer.close()
-            lane.waiter.close()
+            for client in (lane.writer, lane.waiter, *lane.readers):
+                client.close()

@@ -324,6 +324,18 @@ KEY_COMMANDS = """
 """
 """They work on the keys of any family."""
 
+READS = """
+    <GET|TYPE|PTTL|DUMP> key
+    <EXISTS|MGET> <key | quiet key | key other quiet>
+    <DELIFEQ key 'never' | RENAMENX key key | MSETNX quiet value key value>
+    SORT_RO digits BY 'nosort' GET similar-keys
+    <DBSIZE | RANDOMKEY | SCAN 0 | KEYS similar-keys>
+"""
+"""They change nothing, so they may be answered beside uncommitted writes, unless they would reveal one."""
+QUIET_READS = "GET quiet | SETNX quiet value | EXISTS missing | SCARD digits"
+"""No other client writes their keys."""
+QUIET_FILL = "SETNX quiet value; SADD digits 0 1 2 3 4 5 6 7 8 9"
+
 SERVER_COMMANDS = """
     WAIT count timeout-ms; WAITAOF {0..1} {0..1} timeout-ms
     FUNCTION DUMP; FUNCTION <DELETE 'swarm' | FLUSH [ASYNC]>; FUNCTION RESTORE dumped-functions [FLUSH|REPLACE]

@@ -125,7 +125,8 @@ class Reader:
     def touch_all(self, databases: Iterable[Database]) -> None:
         for database in databases:
             self.touched.update(each for each in self._entries if each[0] is database)
-            self.touched.update((database, name) for name in (database.keys() if database else ()))
+            slots = filter(None, database.slots) if database else ()  # `Database.keys` has a probe.
+            self.touched.update((database, name) for keys in slots for name in keys)
 
     def read(self) -> Content:
         """Return the content, which is the same object as long as it is equal."""

@@ -13,9 +13,11 @@ from pyredis_cluster.node.execution.client import CLIENT_TRUSTED, Client
 from pyredis_cluster.node.execution.command import Command
 from pyredis_cluster.node.replication.primary_link import PrimaryLink
 
+from ..machine.disk import File
 from ..world import Node
 from .contents import Content, Reader
 from .history import ROOT, Candidates, History, Version
+from .lookups import LastChanges, Lookups
 
 Term = tuple[int, ...]
 """Orders the leaders of a shard."""
@@ -42,6 +44,19 @@ class Promise:
         self.after_crash, self.after_power_cut = self.after_crash.meet(version), self.after_power_cut.meet(version)
 
 
+class AofMark(NamedTuple):
+    """The first `size` bytes of an incremental file complete a version.
+
+    Attributes:
+        is_loadable: False during the first rewrite, when the file has no base yet.
+    """
+
+    file: File
+    size: int
+    version: Version
+    is_loadable: bool
+
+
 class Call(NamedTuple):
     """A command that has run."""
 
@@ -49,6 +64,18 @@ class Call(NamedTuple):
     command: Command
     args: list[bytes]
     reply: bytes
+
+    @property
+    def keys(self) -> list[bytes]:
+        return [self.args[position] for position in self.command.key_positions(self.args)]
+
+    @property
+    def uses_data(self) -> bool:
+        return (self.command.is_write or self.command.reads_keys) and self.has_answer
+
+    @property
+    def has_failed_watch(self) -> bool:
+        return self.command.name == "exec" and self.reply in (b"*-1\r\n", b"_\r\n")
 
     @property
     def has_answer(self) -> bool:
@@ -69,6 +96,8 @@ class Reply(NamedTuple):
     """A reply that a primary has computed from `version`. It follows `position` bytes of the client's output.
 
     Attributes:
+        revealed: The latest version that it depends on, which is `version` or an ancestor. Sending acknowledges it.
+        was_overtaken: Whether its shard had already acknowledged a version that `version` lacks.
         is_routed: Whether its command writes or has keys. A node that is cut off still answers the others.
         staleness: How its slot differed from what another node had already acknowledged, or an empty string.
     """
@@ -76,6 +105,8 @@ class Reply(NamedTuple):
     position: int
     command: str
     version: Version
+    revealed: Version
+    was_overtaken: bool
     time_s: float
     is_synchronous: bool
     term: Term | None
@@ -126,6 +157,8 @@ class Copy:
 
     Attributes:
         depth: The number of commands in progress. Only the content between two commands is a version.
+        lookups: Those of the command in progress, or of the last one.
+        aof_marks: The versions that it has written to its AOF, and that were not on the disk at the last look.
         term: Under which it takes itself for the leader, or None.
         is_chosen: Whether an operator has sent it REPLICAOF NO ONE, and it has been a primary since.
         has_followed: Whether it has been in sync with a primary of its shard.
@@ -154,6 +187,8 @@ class Copy:
         self.candidates: Candidates = [ROOT]
         self.has_loaded_nothing = not self.content and not self.data.journal.offset
         self.depth = 0
+        self.lookups = Lookups()
+        self.aof_marks = deque[AofMark]()
         self.is_primary = not self.data.state.is_replica
         self.has_been_replica = self.is_chosen = self.has_followed = self.has_handed_over = False
         self.has_lacked_memory = node.machine.lacks_memory
@@ -169,6 +204,7 @@ class Copy:
         self.reports: dict[str, Report | None] = {}
         self.failed_ids: set[str] = set()
         self.last_writes: dict[Client, Version] = {}
+        self._last_changes = LastChanges()
         self._replies: dict[Client, deque[Reply]] = {}
 
     def __repr__(self) -> str:
@@ -232,20 +268,27 @@ class Copy:
         return Report(self, self.candidates if self.is_loaded else (), can_lead, self.has_followed, state.is_stopping)
 
     def add_reply(self, client: Client, command: str, *, now_s: float, is_routed: bool, staleness: str) -> None:
-        """Record the reply that is about to be added to a client's output."""
+        """Record the reply to the last command, which is about to be added to a client's output."""
         assert client.connection is not None
-        position = client.net_output_bytes + client.connection.unsent_bytes
-        is_synchronous = self.data.state.is_synchronous
-        reply = Reply(position, command, self.settle(), now_s, is_synchronous, self.term, is_routed, staleness)
+        version = self.settle()
+        reply = Reply(
+            position=client.net_output_bytes + client.connection.unsent_bytes,
+            command=command,
+            version=version,
+            revealed=version if self.lookups.reveals_all else self._last_changes.find(version, self.lookups.keys),
+            was_overtaken=self.shard.leader is not self and not version.includes(self.shard.history.acknowledged),
+            time_s=now_s,
+            is_synchronous=self.data.state.is_synchronous,
+            term=self.term,
+            is_routed=is_routed,
+            staleness=staleness,
+        )
         self._replies.setdefault(client, deque()).append(reply)
 
     def take_sent_replies(self) -> Iterator[Reply]:
-        """Yield each client's latest reply that has begun to leave this process since the last call."""
+        """Yield each reply that has begun to leave this process since the last call."""
         for client, replies in [*self._replies.items()]:
-            sent = None
             while replies and replies[0].position < client.net_output_bytes:
-                sent = replies.popleft()
+                yield replies.popleft()
             if not replies or client.connection is None:
-                del self._replies[client]
-            if sent is not None:
-                yield sent
+                self._replies.pop(client, None)  # Checking a reply may lead to a nested call.

@@ -11,7 +11,7 @@ from ..machine.disk import File, OpenFile
 from ..timeline import Timeline
 from ..world import DATA_DIRECTORY, World
 from .contents import compare, describe_changes
-from .copies import Copy, Promise, Shard
+from .copies import AofMark, Copy, Promise, Reply, Shard
 from .history import ROOT, Candidates, Version
 
 _ANNOTATIONS = re.compile(rb"(#.*\n)*")
@@ -30,6 +30,13 @@ def is_copy_lost(before: Candidates, after: Candidates, *, kept: list[Version], 
     return all(
         _is_last_copy(old, [new, *kept], [*filter(new.includes, elected)]) for new in reversed(after) for old in before
     )
+
+
+def _is_on_disk(mark: AofMark) -> bool:
+    """Return whether a power cut would leave all commands up to a mark."""
+    data, synced = mark.file.data, mark.file.synced
+    has_all = len(synced) >= mark.size or _ANNOTATIONS.fullmatch(data, len(synced), mark.size) is not None
+    return has_all and data.startswith(synced[: mark.size])
 
 
 def _list_handoffs(source: Copy) -> list[Job]:
@@ -76,33 +83,57 @@ class Disks:
             text = f"{copy} has replaced {before[-1]} with {copy.lowest}, and has not set it aside"
             self._world.timeline.fail("lost-copy", text)
 
-    @staticmethod
-    def observe_aof(copy: Copy) -> None:
+    def observe_aof(self, copy: Copy) -> None:
         """Require what the node has just written to its AOF, and after a power cut what is also synced."""
         aof = copy.data.append_only
-        if aof.is_on and aof._writer is not None and not (aof.error or aof.unwritten_bytes):
+        if aof._writer is not None and not (aof.error or aof.unwritten_bytes):
             file = copy.process.describe(aof._writer._fd)
             assert isinstance(file, OpenFile) and isinstance(file.inode, File)
-            lacks_only_annotations = _ANNOTATIONS.fullmatch(file.inode.data, len(file.inode.synced)) is not None
-            is_synced = lacks_only_annotations and len(file.inode.synced) <= len(file.inode.data)
-            copy.promise.raise_to(copy.lowest, is_synced=is_synced)
+            marks, mark = copy.aof_marks, AofMark(file.inode, len(file.inode.data), copy.lowest, aof.is_on)
+            while marks and marks[-1].file is not mark.file and not marks[-1].is_loadable:
+                marks.pop()  # The first rewrite has started again.
+            if not marks or marks[-1] != mark:
+                marks.append(mark)
+            if aof.is_on:
+                copy.promise.raise_to(mark.version, is_synced=False)
+        self._observe_fsyncs(copy)
 
-    def on_acknowledged(self, copy: Copy, version: Version) -> None:
-        config, aof = copy.data.config, copy.data.append_only
+    @staticmethod
+    def _observe_fsyncs(copy: Copy) -> None:
+        """Require after a power cut what the simulated disk has synced, whatever the node believes."""
+        marks = copy.aof_marks
+        while copy.data.append_only.is_on and marks:
+            if _is_on_disk(mark := marks[0]):
+                if copy.may_include(mark.version):  # Otherwise a full sync has replaced it.
+                    copy.promise.raise_to(mark.version, is_synced=True)
+            elif mark.file is marks[-1].file or not _is_on_disk(marks[-1]):
+                return
+            marks.popleft()
+
+    def on_acknowledged(self, copy: Copy, reply: Reply) -> None:
+        config, aof, version = copy.data.config, copy.data.append_only, reply.revealed
         if not config.appendonly or config.appendfsync == "everysec":
             return
         if aof.is_waiting and not copy.data.context.admission.has(Admission.AOF_REBUILD):
             return  # After CONFIG SET, "the AOF protects no write until that rewrite has finished".
         is_synced, is_working = config.appendfsync == "always", aof.is_on and not aof.error
-        if is_working and version.is_write and not version.is_acknowledged:
-            self._require(copy, version, is_synced=is_synced, action="acknowledged")
+        if is_working and (is_synced or (version.is_write and not version.is_acknowledged)):
+            self._require(
+                copy, version, is_synced=is_synced, action=f"answered {reply.command} from", or_up_to=reply.version
+            )
         # Under the other policies, "the writes that were running when the error occurred are acknowledged".
         if is_synced or is_working:
             copy.promise.raise_to(version, is_synced=is_synced)
 
-    def _require(self, copy: Copy, version: Version, *, is_synced: bool, action: str) -> None:
+    def _require(
+        self, copy: Copy, version: Version, *, is_synced: bool, action: str, or_up_to: Version | None = None
+    ) -> None:
+        """Require a version on disk. A content can recur, so that of a descendant up to `or_up_to` counts too."""
+        self._observe_fsyncs(copy)
         saved = copy.promise.after_power_cut if is_synced else copy.promise.after_crash
-        if not saved.includes(version) and saved.content != version.content:
+        if saved.includes(version):
+            return
+        if all(saved.content != each.content for each in (version, *(or_up_to or version).since(version))):
             self._world.timeline.fail("unsynced", f"{copy} has {action} {version}, but its disk has only {saved}")
 
     def on_change(self, timeline: Timeline) -> None:

@@ -16,7 +16,7 @@ class Version:
         offset: Its writer's replication offset just after it.
         is_write: Whether a client's write has made the change, unlike expiry or a read that caches its result.
         is_move: Whether a migration has made the change, so that the keys are older than the version.
-        is_acknowledged: Whether a client has been sent a reply that was computed from it or from a descendant.
+        is_acknowledged: Whether a client has been sent a reply that reveals it or a descendant.
         was_dropped: Whether a shard's history has ever lost it. It can return with an old file or copy.
     """
 
@@ -32,6 +32,12 @@ class Version:
     is_acknowledged: bool = False
     was_dropped: bool = False
     children: list[Version] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        # A read may reveal a very old version. These skew-binary jump pointers find any ancestor in O(log n) steps.
+        self._jump: Version = self.parent or self
+        if (parent := self.parent) and parent.depth + parent._jump._jump.depth == 2 * parent._jump.depth:
+            self._jump = parent._jump._jump
 
     def __repr__(self) -> str:
         return f"v{self.depth} ({self.writer}, {self.time_s:.4f})" if self.parent else "nothing"
@@ -53,7 +59,11 @@ class Version:
         return first
 
     def includes(self, other: Version) -> bool:
-        return self.depth >= other.depth and self.meet(other) is other
+        version = self
+        while version.depth > other.depth:
+            assert version.parent is not None
+            version = version._jump if version._jump.depth >= other.depth else version.parent
+        return version is other
 
     def since(self, ancestor: Version) -> list[Version]:
         """Return the versions after an ancestor, up to this one, the earliest first."""

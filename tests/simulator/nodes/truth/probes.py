@@ -14,6 +14,7 @@ from pyredis_cluster.node.execution.dispatch.dispatcher import Dispatcher
 from pyredis_cluster.node.execution.dispatch.replay import Replayer
 from pyredis_cluster.node.execution.memory.eviction import Eviction
 from pyredis_cluster.node.networking.reactor import Reactor
+from pyredis_cluster.node.persistence.aof.manager import AppendOnlyFile
 from pyredis_cluster.node.persistence.aof.writer import AofWriter
 from pyredis_cluster.node.replication.replication import Replication
 from pyredis_cluster.node.storage.journal.journal import Journal
@@ -21,6 +22,7 @@ from pyredis_cluster.node.storage.keyspace.database import Database
 
 from ..edits import intercept
 from .copies import Call, Copy, Report
+from .lookups import Lookups
 
 if TYPE_CHECKING:
     from .truth import Truth
@@ -36,8 +38,12 @@ class Probes:
         self._reports: dict[tuple[str, int, int], Report] = {}
         self._calls = defaultdict[Copy, list[Call]](list)
         """The commands that the running transaction or script has called."""
-        for name in ("get_raw", "put", "remove", "mark_modified"):
+        for name in ("get_raw", "exists", "remove"):
             self._wrap(Database, name, self._touch)
+        for name in ("put", "mark_modified"):
+            self._wrap(Database, name, self._modify)
+        for name in ("keys", "scan", "random_key"):
+            self._wrap(Database, name, self._iterate)
         self._wrap(Database, "swap_contents", self._swap)
         self._wrap(Dispatcher, "call", self._call)
         self._wrap(Blocking, "complete", self._complete)
@@ -47,6 +53,8 @@ class Probes:
         self._wrap(Eviction, "evict", self._evict)
         self._wrap(Reactor, "_flush", self._observe_after)
         self._wrap(Reactor, "_before_send", self._write_aof)
+        self._wrap(AppendOnlyFile, "next_file", self._write_aof)
+        self._wrap(AofWriter, "write", self._write_aof)
         self._wrap(AofWriter, "sync", self._write_aof)  # The rest of the barrier may add entries to the journal.
         self._wrap(ClusterCore, "tick", self._observe_before)
         self._wrap(ClusterCore, "receive", self._receive)
@@ -64,7 +72,18 @@ class Probes:
     def _touch(copy: Copy, original: Original, database: Database, key: bytes, *args: Any) -> Any:
         if database.keyspace is copy.data.keyspace:  # A replica loads a snapshot into another one.
             copy.reader.touched.add((database, key))
+            if copy.depth:
+                copy.lookups.keys.add((database.index, key))
         return original(database, key, *args)
+
+    def _modify(self, copy: Copy, original: Original, *args: Any) -> Any:
+        copy.lookups.reveals_all |= copy.depth > 0
+        return self._touch(copy, original, *args)
+
+    @staticmethod
+    def _iterate(copy: Copy, original: Original, *args: Any) -> Any:
+        copy.lookups.reveals_all |= copy.depth > 0
+        return original(*args)
 
     @staticmethod
     def _swap(copy: Copy, original: Original, *databases: Database) -> None:
@@ -95,13 +114,21 @@ class Probes:
 
     def _call(self, copy: Copy, original: Original, *args: Any) -> Any:
         _, client, command, words = args
-        if copy.depth:
-            reply = original(*args)
-            self._calls[copy].append(Call(client, command, words, reply))
-            return reply
-        self._calls[copy] = []
-        reply = self._run_atomically(copy, original, *args)
-        self._truth.on_command(copy, Call(client, command, words, reply), self._calls[copy])
+        database, is_nested = client.db.index, copy.depth > 0
+        watched = [*client.watch.keys] if client.watch else []
+        if not is_nested:
+            self._calls[copy], copy.lookups = [], Lookups()
+        reply = original(*args) if is_nested else self._run_atomically(copy, original, *args)
+        call = Call(client, command, words, reply)
+        if not call.is_replayed and (call.uses_data or not is_nested):
+            copy.lookups.keys.update((database, key) for key in call.keys)
+            copy.lookups.reveals_all |= call.uses_data and not call.keys
+        if call.has_failed_watch:
+            copy.lookups.keys.update((each.index, key) for each, key in watched)
+        if is_nested:
+            self._calls[copy].append(call)
+        else:
+            self._truth.on_command(copy, call, self._calls[copy])
         return reply
 
     def _evict(self, copy: Copy, original: Original, *args: Any) -> Any:

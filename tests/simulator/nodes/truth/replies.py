@@ -42,8 +42,8 @@ class Replies:
         if copy.shard.leader is not copy or reply.version not in copy.shard.history:
             self._check_stale(copy, reply)
         elif reply.is_synchronous and self._world.settings.is_sync:
-            self._check_replicated(copy, reply.version)
-            if reply.version.is_write and not reply.version.is_acknowledged:
+            self._check_replicated(copy, reply.revealed)
+            if reply.revealed.is_write and not reply.revealed.is_acknowledged:
                 self._check_copy_count(copy, reply)
 
     def _check_stale(self, copy: Copy, reply: Reply) -> None:
@@ -52,7 +52,10 @@ class Replies:
         lost = reply.version.since(history.share_of(reply.version))
         text = f"{copy} has answered {reply.command} from {reply.version}, but {copy.shard.leader} leads"
         if lost and settings.is_sync:
-            self._fail("lost-write", text, SYNCHRONOUS)
+            # 1. A runs a write that no replica gets. 2. A reads another key under its lease. 3. B takes over.
+            # That reply may still leave, because it shows nothing that B lacks, and misses nothing that B has added.
+            if reply.revealed not in history or reply.was_overtaken:
+                self._fail("lost-write", text, SYNCHRONOUS)
         elif lost and copy.has_handed_over:
             self._fail("lost-write", text, PLANNED)
         elif lost and settings.is_cluster and reply.term is None:
@@ -82,8 +85,8 @@ class Replies:
 
     def _check_copy_count(self, leader: Copy, reply: Reply) -> None:
         needed = leader.data.config.min_sync_replicas
-        if needed and len(holders := self._find_holders(leader, reply.version)) < needed:
-            text = f"{leader} has answered {reply.command} from {reply.version}, which is on {len(holders)} replicas"
+        if needed and len(holders := self._find_holders(leader, reply.revealed)) < needed:
+            text = f"{leader} has answered {reply.command} from {reply.revealed}, which is on {len(holders)} replicas"
             self._fail("unreplicated-reply", text, COPIES)
 
     def check_members(self, leader: Copy, sync_set: SyncSet, acknowledged: Version) -> None:
@@ -124,4 +127,6 @@ class Replies:
 
     def _add_window(self, slots: tuple[int, int], start_s: float, nodes: list[Node]) -> None:
         now_s = self._world.scheduler.now_s
-        self.losses += (LossWindow("takeover", node.address.port, (slots,), start_s, now_s) for node in nodes)
+        windows = [LossWindow("takeover", node.address.port, (slots,), start_s, now_s) for node in nodes]
+        if windows != self.losses[-len(windows) :]:  # The replies of a pipeline repeat the same window.
+            self.losses += windows

@@ -110,6 +110,7 @@ class Truth:
         self._unread_disks.pop(node, None)
         if copy := self._latest.get(node):
             copy.promise.lower_to(ROOT)
+            copy.aof_marks.clear()
 
     # Memory
 
@@ -216,7 +217,8 @@ class Truth:
                 copy.last_writes[call.client] = copy.settle()
         self.check_wait(copy, call)
         if call.is_direct and call.has_answer:
-            self._add_reply(copy, call, [each for each in calls if each.command.is_write or each.command.reads_keys])
+            copy.lookups.reveals_all |= copy.content is not before
+            self._add_reply(copy, call, [each for each in calls if each.uses_data])
         elif call.is_direct and not call.reply:
             self.replies.on_blocked(copy)
 
@@ -231,9 +233,8 @@ class Truth:
 
     def _add_reply(self, copy: Copy, call: Call, uses: list[Call]) -> None:
         """Record a reply, unless all its uses of the data have been rejected."""
-        if uses := [each for each in uses if each.has_answer]:
-            keys = (each.args[position] for each in uses for position in each.command.key_positions(each.args))
-            key = next(keys, None)
+        if uses or call.has_failed_watch:
+            key = next((key for each in uses for key in each.keys), None)
             is_routed = key is not None or any(each.command.is_write for each in uses)
             staleness = "" if key is None else self._find_staleness(copy, call.client.db, key)
             now_s = self._scheduler.now_s
@@ -257,9 +258,9 @@ class Truth:
         for reply in copy.take_sent_replies():
             if self.replies.is_overdue(copy, reply) and copy.term and not copy.shard.has_leader:
                 self._take_over(copy)  # Its successor has died before any other node heard of it.
-            self._disks.on_acknowledged(copy, reply.version)
+            self._disks.on_acknowledged(copy, reply)
             self.replies.check(copy, reply)
-            reply.version.acknowledge()
+            reply.revealed.acknowledge()
 
     # Leaders
 
