@@ -4,6 +4,7 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 from pyredis_cluster.node.host.system import Host
@@ -12,6 +13,7 @@ from tests.simulator.nodes.bugs import BUGS
 from tests.simulator.nodes.known_faults import KNOWN_FAULTS
 from tests.simulator.nodes.machine.process import Process
 from tests.simulator.nodes.plan import SLIPS, Plan
+from tests.simulator.nodes.settings import Settings
 from tests.simulator.nodes.truth import rules
 
 ROOT = Path(__file__).parents[2]
@@ -60,6 +62,11 @@ def test_planner_converges_under_faults(seeds: str) -> None:
 )
 def test_mistakes_with_apply_lose_nothing(seeds: str) -> None:
     assert "[apply refuses" in simulate(seeds, "--timeline", *(f"--fault={name}" for name in SLIPS))
+
+
+def test_most_clusters_are_in_sync_mode() -> None:
+    clusters = [each for seed in range(1000) if (each := Settings.choose(Random(seed))).is_cluster]
+    assert sum(each.is_sync for each in clusters) / len(clusters) == pytest.approx(0.7, abs=0.05)
 
 
 def test_ordinary_seeds_have_every_slip() -> None:

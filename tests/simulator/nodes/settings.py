@@ -13,6 +13,8 @@ Persistence = Literal["none", "rdb", "no", "everysec", "always"]
 
 TIMEOUT_MS = 500
 """When a silent node counts as failed, unless the machines are slow. A longer time would only add idle work."""
+SYNC_RATE = 0.7
+"""The share of the clusters that are in sync mode."""
 PASSWORD = "secret"
 CLUSTER_SECRET = "0123456789abcdef0123456789abcdef"
 SESSION_USER = "session"
@@ -79,6 +81,9 @@ _SMALL_LIMITS = {
     "networking.resolver.LOOKUPS_MAX": 2,
     "persistence.aof.blocks.READ_BYTES": 100,
     "persistence.aof.load.READ_BYTES": 500,
+    "persistence.aof.manager.POSTPONED_MAX_MS": 0,
+    "persistence.aof.manager.SYNC_INTERVAL_MS": 50,
+    "persistence.aof.manager.WRITEBACK_MS": 20,
     "persistence.aof.rewrite.CHUNK_BYTES": 500,
     "persistence.aof.writer.WRITE_MAX_BYTES": 50,
     "persistence.rdb.batch.FULL_BYTES": 100,
@@ -161,7 +166,7 @@ class Settings:
                 "standalone": [(1, 0), (1, 1), (1, 2)],
             }[topology]
         )
-        is_sync = topology == "cluster" and rng.random() < 0.5
+        is_sync = topology == "cluster" and rng.random() < SYNC_RATE
         [persistence] = rng.choices(modes, [1, 3, 1, 2, 8 if is_sync else 3])
         directives = (
             {name: rng.choice(values) for name, values in _DIRECTIVES.items()} | _COMMON_DIRECTIVES | SHORT_TIMES
