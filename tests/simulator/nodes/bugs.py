@@ -95,6 +95,12 @@ BUGS = {
     "skipped-fsync": Bug(
         "persistence.aof.writer:AofWriter.begin_sync", "partial(HOST.sync_data, self._fd)", "int", _syncs_alone
     ),
+    "fsync-covers-later-writes": Bug(
+        "persistence.aof.writer:AofWriter.poll_sync",
+        "= self._sync_target",
+        "= self.size, self.offset, len(self._unsynced_blocks)",
+        lambda settings: settings.persistence in ("everysec", "no"),  # Under `always`, no write runs during an fsync.
+    ),
     "unsynced-manifest": Bug(
         "persistence.aof.directory:AofFiles.put",
         "self.sync_manifest()",
@@ -147,6 +153,12 @@ BUGS = {
         "self._leadership.followers.acknowledged_offset(self._journal.offset)",
         "self._journal.offset",
         lambda settings: settings.is_sync and settings.replicas and settings.persistence == "always",
+    ),
+    "endless-lease": Bug(
+        "gossip.durability.followers:Followers.lease_until_ms",
+        "return until_ms",
+        "return inf",
+        lambda settings: settings.is_sync and settings.replicas,
     ),
     "reply-despite-disk-error": Bug(
         "persistence.aof.manager:AppendOnlyFile._on_write_error",

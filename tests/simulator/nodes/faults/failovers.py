@@ -1,11 +1,14 @@
 """Faults that force a choice among copies. The others are mostly over before an election ends."""
 
 import signal
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import OperatorError
+from pyredis_cluster.gossip.model.messages import Kind
 
+from ..datagrams import between, drop_kinds, reject_kinds
 from ..settings import Settings
 from ..world import Node, World
 from .injection import FAULTS, Injection, Steps, fault
@@ -45,6 +48,60 @@ def failover_with_lag(run: Injection) -> Steps:
         promotion = "+switch-master" if world.sentinels else "election won"
         world.timeline.wait_for_line(promotion, 3 * world.settings.timeout_ms / 1000)
         yield
+
+
+@contextmanager
+def _hiding(world: World, node: Node) -> Iterator[None]:
+    """Cut a node off during the block. The others get ICMP errors, so they mark it as failed before it notices."""
+    others = [each for each in world.data_nodes if each is not node]
+    with (
+        world.network.filter_datagrams(between(others, [node], reject_kinds({*Kind}))),
+        world.network.filter_datagrams(between([node], others, drop_kinds({*Kind}))),
+        world.stall_exchanges([node], others),
+        world.stall_streams(world.nodes, [node]),
+    ):
+        yield
+
+
+@fault(3, applies=lambda settings: settings.is_sync and settings.replicas)
+def replace_quiet_primary(run: Injection) -> Steps:
+    """Hide a primary with one reader behind a firewall, and write the reader's key on its successor.
+
+    Only the end of its lease keeps that primary from a stale read. Other faults rarely test the lease. In a partition,
+    the primary stops before the others mark it as failed, and its successor commits nothing until then. And a write
+    that cannot be committed holds up the reads that could reveal it.
+    """
+    world, tag = run.world, run.rng.choice(run.load.tags)
+    primary = run.choose(run.list_owners(tag))
+    successor = run.choose([node for first, *others in world.list_shards() if first is primary for node in others])
+    key, interval_s = f"lease:{{{tag}}}", 0.01 * world.settings.slowdown
+    end_s = world.scheduler.now_s + world.settings.timeout_ms / 1000
+
+    def read() -> None:
+        with suppress(OperatorError), primary.connect() as connection:
+            while world.scheduler.now_s < end_s:
+                connection.call("GET", key)
+                world.scheduler.sleep(interval_s)
+
+    def write() -> bool:
+        with suppress(OperatorError):
+            return bool(successor.call("INCR", key))
+        return False
+
+    run.hit(primary, successor)
+    with world.network.cut([(each.machine, primary.machine) for each in world.applications]):
+        reader = world.operator.spawn("reader", read)
+        world.scheduler.sleep(3 * interval_s)  # The last writes are committed, and the reader gets a lease.
+        with _hiding(world, primary):
+            if run.rng.random() < 0.5:
+                run.truth.rules.on_forced(successor)
+                successor.call("CLUSTER", "FAILOVER", "FORCE")
+            while world.scheduler.now_s < end_s and not write():
+                world.scheduler.sleep(interval_s)
+            world.scheduler.sleep(2 * interval_s)
+            end_s = 0
+            yield
+    reader.join()
 
 
 def _can_lose(world: World, node: Node) -> bool:

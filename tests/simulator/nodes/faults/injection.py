@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 
+from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import OperatorError
 
 from ..load import Load
@@ -71,6 +72,11 @@ class Injection:
             raise OperatorError("no node qualifies")
         last_writer = self.world.timeline.last_writer
         return self.rng.choices(running, [len(running) if node.machine is last_writer else 1 for node in running])[0]
+
+    def list_owners(self, tag: str) -> list[Node]:
+        """Return the nodes that take themselves for the primary of a hash tag."""
+        primaries, is_cluster = self.world.list_primaries(), self.world.settings.is_cluster
+        return [node for node in primaries if not is_cluster or node.data.cluster.owns_all([tag_slot(tag)])]
 
     def hit(self, *nodes: Node, detail: object = "") -> None:
         """Record that the fault is about to affect these nodes."""

@@ -10,6 +10,7 @@ from math import inf
 from random import Random
 
 from pyredis_cluster.chaos.damage import DAMAGES
+from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model import nodes_conf
 from pyredis_cluster.gossip.model.errors import CorruptedConfig
 
@@ -245,6 +246,30 @@ def failing_disk(run: Injection) -> Steps:
 def slow_disk(run: Injection) -> Steps:
     sync_s, normal_s = run.rng.choice([0.03, 0.3, 3]), run.world.settings.slow_sync_s or 0.003
     return _set(run.hit_one(detail=f"{sync_s} s").machine.disk, "sync_s", normal_s + sync_s, normal_s)
+
+
+@fault(2, applies=lambda settings: settings.has_aof)
+def write_during_fsyncs(run: Injection) -> Steps:
+    """Slow a primary's disk down, keep writing so that each fsync misses some writes, and perhaps cut the power."""
+    world, tag = run.world, run.rng.choice(run.load.tags)
+    node = run.hit_one(run.list_owners(tag))
+    # Under `everysec`, the next fsync may be a second away.
+    end_s = world.scheduler.now_s + (1.1 if world.settings.persistence == "everysec" else 0.2)
+
+    def write() -> None:
+        with suppress(OperatorError), node.connect() as connection:
+            while world.scheduler.now_s < end_s:
+                connection.pipeline([("INCR", f"fsync:{{{tag}}}"), ("WAITAOF", 1, 0, run.rng.randint(1, 30))])
+                run.sleep_up_to(0.03)
+
+    normal_s = world.settings.slow_sync_s or 0.003
+    for _ in _set(node.machine.disk, "sync_s", normal_s + 0.05, normal_s):
+        for thread in [world.operator.spawn("writer", write) for _ in range(2)]:
+            thread.join()
+        if run.rng.random() < 0.3:
+            node.machine.cut_power()
+    yield
+    node.start()
 
 
 def _replace_files(run: Injection, node: Node, files: Directory) -> Steps:

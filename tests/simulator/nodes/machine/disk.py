@@ -28,14 +28,21 @@ class File:
         self.data = bytearray()
         self.synced = b""
         self.has_lost_page = False
+        self._syncs_begun = self._latest_sync = 0
 
     def stat(self) -> os.stat_result:
         return os.stat_result((S_IFREG | 0o644, self.number, 0, 1, 0, 0, len(self.data), 0, self.modified_s, 0))
 
     def prepare_sync(self) -> Callable[[], None]:
-        """Return a function that makes the present content durable."""
-        data = bytes(self.data)
-        return lambda: setattr(self, "synced", data)
+        """Return a function that makes the present content durable, but nothing that is written before its call."""
+        self._syncs_begun += 1
+        data, number = bytes(self.data), self._syncs_begun
+
+        def finish() -> None:
+            if number > self._latest_sync:  # A slow sync does not undo one that has overtaken it.
+                self.synced, self._latest_sync = data, number
+
+        return finish
 
     def lose_power(self, rng: Random, page_bytes: int) -> None:
         if self.data != self.synced:

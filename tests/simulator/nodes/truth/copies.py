@@ -48,12 +48,14 @@ class AofMark(NamedTuple):
     """The first `size` bytes of an incremental file complete a version.
 
     Attributes:
+        offset: The journal's offset at that point.
         is_loadable: False during the first rewrite, when the file has no base yet.
     """
 
     file: File
     size: int
     version: Version
+    offset: int
     is_loadable: bool
 
 

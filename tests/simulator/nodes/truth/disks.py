@@ -6,6 +6,7 @@ from itertools import chain
 
 from pyredis_cluster.node.cluster.migration.job import Job, JobState
 from pyredis_cluster.node.execution.admission import Admission
+from pyredis_cluster.node.persistence.aof.writer import AofWriter
 
 from ..machine.disk import File, OpenFile
 from ..timeline import Timeline
@@ -30,6 +31,12 @@ def is_copy_lost(before: Candidates, after: Candidates, *, kept: list[Version], 
     return all(
         _is_last_copy(old, [new, *kept], [*filter(new.includes, elected)]) for new in reversed(after) for old in before
     )
+
+
+def _find_file(copy: Copy, writer: AofWriter) -> File:
+    description = copy.process.describe(writer._fd)
+    assert isinstance(description, OpenFile) and isinstance(description.inode, File)
+    return description.inode
 
 
 def _is_on_disk(mark: AofMark) -> bool:
@@ -83,13 +90,12 @@ class Disks:
             text = f"{copy} has replaced {before[-1]} with {copy.lowest}, and has not set it aside"
             self._world.timeline.fail("lost-copy", text)
 
-    def observe_aof(self, copy: Copy) -> None:
-        """Require what the node has just written to its AOF, and after a power cut what is also synced."""
+    def observe_aof(self, copy: Copy, *, has_just_loaded: bool = False) -> None:
+        """Require what the node has just loaded from or written to its AOF, and after a power cut what is synced."""
         aof = copy.data.append_only
-        if aof._writer is not None and not (aof.error or aof.unwritten_bytes):
-            file = copy.process.describe(aof._writer._fd)
-            assert isinstance(file, OpenFile) and isinstance(file.inode, File)
-            marks, mark = copy.aof_marks, AofMark(file.inode, len(file.inode.data), copy.lowest, aof.is_on)
+        if (writer := aof._writer) is not None and not aof.error and (has_just_loaded or not aof.unwritten_bytes):
+            file = _find_file(copy, writer)
+            marks, mark = copy.aof_marks, AofMark(file, len(file.data), copy.lowest, writer.offset, aof.is_on)
             while marks and marks[-1].file is not mark.file and not marks[-1].is_loadable:
                 marks.pop()  # The first rewrite has started again.
             if not marks or marks[-1] != mark:
@@ -109,6 +115,21 @@ class Disks:
             elif mark.file is marks[-1].file or not _is_on_disk(marks[-1]):
                 return
             marks.popleft()
+
+    def check_fsync(self, copy: Copy, writer: AofWriter) -> None:
+        """Compare what a node takes for synced with its disk. Its replies, ACKs and `.synced` file rest on that."""
+        file = _find_file(copy, writer)
+        claimed = (each for each in copy.aof_marks if each.file is file and each.offset <= writer.synced_offset)
+        has_all = all(_is_on_disk(each) or copy.promise.after_power_cut.includes(each.version) for each in claimed)
+        if writer.synced_size > len(file.synced) or not has_all:
+            text = f"{copy} takes its AOF for synced up to byte {writer.synced_size} and offset {writer.synced_offset}"
+            self._world.timeline.fail("unsynced", f"{text}, but its disk has only {len(file.synced)} bytes")
+
+    def check_waitaof(self, copy: Copy, version: Version) -> None:
+        """Require the last write of a client to which WAITAOF reports a local fsync."""
+        if copy.may_include(version):
+            self._require(copy, version, is_synced=True, action="answered waitaof for")
+        copy.promise.raise_to(version, is_synced=True)
 
     def on_acknowledged(self, copy: Copy, reply: Reply) -> None:
         config, aof, version = copy.data.config, copy.data.append_only, reply.revealed

@@ -56,6 +56,7 @@ class Probes:
         self._wrap(AppendOnlyFile, "next_file", self._write_aof)
         self._wrap(AofWriter, "write", self._write_aof)
         self._wrap(AofWriter, "sync", self._write_aof)  # The rest of the barrier may add entries to the journal.
+        self._wrap(AofWriter, "poll_sync", self._poll_sync)
         self._wrap(ClusterCore, "tick", self._observe_before)
         self._wrap(ClusterCore, "receive", self._receive)
         self._wrap(Outbox, "_send", self._send)
@@ -103,6 +104,11 @@ class Probes:
         result = original(*args)
         self._truth.on_aof_written(copy)
         return result
+
+    def _poll_sync(self, copy: Copy, original: Original, writer: AofWriter, *args: Any) -> Any:
+        if has_finished := original(writer, *args):
+            self._truth.on_fsync_finished(copy, writer)
+        return has_finished
 
     def _run_atomically(self, copy: Copy, original: Original, *args: Any) -> Any:
         self._truth.observe(copy)

@@ -39,6 +39,10 @@ class Replies:
     def check(self, copy: Copy, reply: Reply) -> None:
         if reply.staleness:
             self._fail("stale-read", f"{copy} has answered at {reply.time_s:.4f}, when {reply.staleness}", LINEARIZABLE)
+        elif reply.was_overtaken and reply.term and reply.is_synchronous and self._world.settings.is_sync:
+            # A lease covers the whole shard, so this also applies to commands without keys.
+            text = f"{copy} has answered {reply.command} at {reply.time_s:.4f} from {reply.version}"
+            self._fail("stale-read", f"{text}, when its successor had acknowledged a write", LINEARIZABLE)
         if copy.shard.leader is not copy or reply.version not in copy.shard.history:
             self._check_stale(copy, reply)
         elif reply.is_synchronous and self._world.settings.is_sync:
@@ -96,13 +100,11 @@ class Replies:
                 self._fail("unreplicated-reply", text, LISTED)
 
     def check_wait(self, copy: Copy, client: Client, name: str, counts: list[int]) -> None:
-        """Check the numbers in a reply to WAIT or WAITAOF."""
+        """Check the number of replicas in a reply to WAIT or WAITAOF."""
         version = copy.last_writes.get(client, ROOT)
         holders = self._find_holders(copy, version)
         if counts[-1] > len(holders) and version is not ROOT and version in copy.shard.history:
             self._fail("unreplicated-reply", f"{name} on {copy} returns {counts}, but {holders} have {version}", WAIT)
-        if name == "waitaof" and counts[0]:
-            copy.promise.raise_to(version, is_synced=True)
 
     def on_lost(self, versions: list[Version]) -> None:
         """Allow the loss of a tail. "The keys that it has just moved are part of the target's tail", however old."""

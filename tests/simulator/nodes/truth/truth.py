@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from pyredis_cluster.gossip.model.sync_set import SyncSet
 from pyredis_cluster.node.execution.command import Command
+from pyredis_cluster.node.persistence.aof.writer import AofWriter
 from pyredis_cluster.node.storage.keyspace.database import Database
 
 from ..world import Node, World
@@ -82,6 +83,7 @@ class Truth:
             if shard.leader is previous and previous.term and _has_saved_claims(previous, copy):
                 self._observe_claims(previous)  # It may have ended while it was saving a new claim.
             self._disks.check_loaded(copy, previous)
+        self._disks.observe_aof(copy, has_just_loaded=True)
         for takeover, claim in self._unread_disks.pop(node, ()):
             self._check_claim(takeover, claim._replace(candidates=copy.candidates))
 
@@ -104,6 +106,9 @@ class Truth:
         if copy.is_loaded:
             self.observe_data(copy)
             self._disks.observe_aof(copy)
+
+    def on_fsync_finished(self, copy: Copy, writer: AofWriter) -> None:
+        self._disks.check_fsync(copy, writer)
 
     def on_files_changed(self, node: Node) -> None:
         """Record that a fault has deleted, damaged or replaced data files, so that the node may load any version."""
@@ -246,6 +251,8 @@ class Truth:
         if is_wait and call.is_direct and call.has_answer and copy.is_primary and copy.is_loaded:
             counts = [*map(int, re.findall(rb":(\d+)", call.reply))]
             self.replies.check_wait(copy, call.client, call.command.name, counts)
+            if call.command.name == "waitaof" and counts[0]:
+                self._disks.check_waitaof(copy, copy.last_writes.get(call.client, ROOT))
 
     def _find_staleness(self, copy: Copy, database: Database, key: bytes) -> str:
         is_leader = copy.shard.leader is copy
