@@ -90,6 +90,21 @@ def test_read_may_not_reveal_an_unsynced_expiry(world: World) -> None:
     assert "but its disk has only" in failures[0]
 
 
+@simulated(topology="cluster", shards=3, persistence="always", directives={"save": "3600 1"})
+def test_replica_that_loses_power_during_a_reset_may_load_nothing(world: World) -> None:
+    Truth(world)
+    primary, replica = world.list_shards()[0]
+    primary.call("SET", "b", 1)
+    settle(world)
+    lines, first = world.timeline.lines, len(world.timeline.lines)
+    replica.interrupt_when(lambda: any("DB saved on disk" in line for line in lines[first:]), replica.machine.cut_power)
+    with pytest.raises(NodeUnreachable):
+        replica.call("CLUSTER", "RESET")
+    replica.start()
+    wait_for(world, lambda: replica.is_ready)
+    replica.call("PING")
+
+
 @simulated(topology="cluster", shards=3, replicas=0, persistence="rdb")
 def test_source_that_takes_a_slot_back_need_not_have_saved_it(world: World) -> None:
     stage = Stage(world)

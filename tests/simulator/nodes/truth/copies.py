@@ -222,6 +222,12 @@ class Copy:
         return self.process.is_alive and not self.data.state.is_loading
 
     @property
+    def is_resetting(self) -> bool:
+        """Whether it is in the middle of CLUSTER RESET, which deletes the data of a replica."""
+        caller = self.data.dispatcher.caller
+        return caller is not None and caller.command is not None and caller.command.name == "cluster|reset"
+
+    @property
     def is_persistent(self) -> bool:
         return bool(self.data.config.appendonly or self.data.config.save)
 

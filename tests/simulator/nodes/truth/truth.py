@@ -95,6 +95,8 @@ class Truth:
     def _on_exit(self, node: Node, status: int) -> None:
         if (copy := self._by_process.get(node.process)) is not None:
             self._observe_replies(copy)
+            if copy.is_resetting and not copy.is_primary:  # It may already have saved its empty keyspace.
+                copy.promise.lower_to(ROOT)
             if status == 0:
                 self._disks.on_shutdown(copy)
 
