@@ -158,7 +158,8 @@ BUGS = {
         "gossip.durability.followers:Followers.lease_until_ms",
         "return until_ms",
         "return inf",
-        lambda settings: settings.is_sync and settings.replicas,
+        # Otherwise no successor can commit a write until the old primary has become its replica.
+        lambda settings: settings.is_sync and settings.replicas > settings.min_sync_replicas,
     ),
     "reply-despite-disk-error": Bug(
         "persistence.aof.manager:AppendOnlyFile._on_write_error",

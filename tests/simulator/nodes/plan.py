@@ -12,8 +12,8 @@ from .settings import Settings
 STEPS_MIN = 22
 SLOW_STEPS_MIN = 6
 """Slow machines idle for longer in each episode, which takes CPU time too."""
-UNDISTURBED = "replace-quiet-primary", "write-during-fsyncs"
-"""Other faults often spoil their timing, so half of the runs also give each an episode of its own."""
+UNDISTURBED = {"replace-quiet-primary": 1, "write-during-fsyncs": 0.5}
+"""Other faults often spoil the timing of these. So this share of the runs also gives each an episode of its own."""
 SLIPS = "wrong-unit", "wrong-address", "file-of-another-cluster", "rival-files"
 """Every run of a cluster ends with one. It comes last, because it may change the number of shards and replicas."""
 
@@ -59,8 +59,8 @@ class Plan:
                 delay_s += rng.uniform(0, rng.choice([0.005, 0.05, 0.3])) * settings.slowdown
                 hold_s = rng.uniform(0, rng.choice([0.02, 0.3, 1.2])) * settings.slowdown
                 steps.append(Step(len(steps), episode, kind.name, delay_s, rng.choice([0, 0, 1, 3]), hold_s))
-        for name in UNDISTURBED:
-            if FAULTS[name].applies(settings) and not settings.is_slow and rng.random() < 0.5:
+        for name, share in UNDISTURBED.items():
+            if FAULTS[name].applies(settings) and not settings.is_slow and rng.random() < share:
                 steps.append(Step(len(steps), next(episodes), name, delay_s=0.1, log_lines=0, hold_s=0))
         steps.append(Step(len(steps), next(episodes), "drills", delay_s=0, log_lines=0, hold_s=0))
         if slips := [name for name in SLIPS if FAULTS[name].applies(settings)]:

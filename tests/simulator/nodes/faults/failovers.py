@@ -13,6 +13,8 @@ from ..settings import Settings
 from ..world import Node, World
 from .injection import FAULTS, Injection, Steps, fault
 
+QUIET_ATTEMPTS_MAX = 10
+
 
 def _has_failovers(settings: Settings) -> bool:
     return settings.topology != "standalone" and settings.replicas > 0
@@ -50,6 +52,17 @@ def failover_with_lag(run: Injection) -> Steps:
         yield
 
 
+def _wait_until_quiet(world: World, primary: Node, interval_s: float) -> None:
+    """Give the writes that are under way, also through gateways, some time to be committed."""
+    journal = primary.data.journal
+    with world.network.cut([(each.machine, node.machine) for each in world.applications for node in world.nodes]):
+        for _ in range(QUIET_ATTEMPTS_MAX):
+            offset = journal.offset
+            world.scheduler.sleep(3 * interval_s)
+            if journal.offset == offset:
+                return
+
+
 @contextmanager
 def _hiding(world: World, node: Node) -> Iterator[None]:
     """Cut a node off during the block. The others get ICMP errors, so they mark it as failed before it notices."""
@@ -63,7 +76,7 @@ def _hiding(world: World, node: Node) -> Iterator[None]:
         yield
 
 
-@fault(3, applies=lambda settings: settings.is_sync and settings.replicas)
+@fault(3, applies=lambda settings: settings.is_sync and settings.replicas > settings.min_sync_replicas)
 def replace_quiet_primary(run: Injection) -> Steps:
     """Hide a primary with one reader behind a firewall, and write the reader's key on its successor.
 
@@ -75,7 +88,6 @@ def replace_quiet_primary(run: Injection) -> Steps:
     primary = run.choose(run.list_owners(tag))
     successor = run.choose([node for first, *others in world.list_shards() if first is primary for node in others])
     key, interval_s = f"lease:{{{tag}}}", 0.01 * world.settings.slowdown
-    end_s = world.scheduler.now_s + world.settings.timeout_ms / 1000
 
     def read() -> None:
         with suppress(OperatorError), primary.connect() as connection:
@@ -90,10 +102,12 @@ def replace_quiet_primary(run: Injection) -> Steps:
 
     run.hit(primary, successor)
     with world.network.cut([(each.machine, primary.machine) for each in world.applications]):
+        _wait_until_quiet(world, primary, interval_s)
+        end_s = world.scheduler.now_s + world.settings.timeout_ms / 1000
         reader = world.operator.spawn("reader", read)
-        world.scheduler.sleep(3 * interval_s)  # The last writes are committed, and the reader gets a lease.
+        world.scheduler.sleep(interval_s / 2)  # The reader gets a lease.
         with _hiding(world, primary):
-            if run.rng.random() < 0.5:
+            if run.rng.random() < 0.8:  # That is faster, so an expiry or a PING is less likely to come first.
                 run.truth.rules.on_forced(successor)
                 successor.call("CLUSTER", "FAILOVER", "FORCE")
             while world.scheduler.now_s < end_s and not write():
