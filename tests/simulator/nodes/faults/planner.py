@@ -16,6 +16,7 @@ from ..machine.disk import Directory
 from ..timeline import Violation
 from ..world import DATA_DIRECTORY, Node, World
 from .injection import Injection, fault
+from .membership import changing_members
 
 CONVERGENCE_TIMEOUT_S = 120
 CLUSTER_NAME = "simulated"
@@ -98,8 +99,9 @@ def watch_until_matched(run: Injection) -> None:
 def apply(run: Injection) -> None:
     if any(thread.name == "apply" and not thread.is_done for thread in run.world.operator.threads):
         raise OperatorError("another spec is being applied")
-    _store(run, choose_spec(run))
-    watch_until_matched(run)
+    with changing_members(run):  # It would remove a node that another fault adds meanwhile.
+        _store(run, choose_spec(run))
+        watch_until_matched(run)
 
 
 @fault(0, runs_alone=True, applies=lambda settings: settings.is_cluster and settings.replicas)
