@@ -51,7 +51,7 @@ class ClaimConfirmation:
     def is_confirmed(self, slots: int) -> bool:
         """Return whether this primary's claim on `slots` under its current epoch is final."""
         epoch, confirmed = self._confirmed
-        return not slots or (epoch == self._myself.config_epoch and not slots & ~confirmed)
+        return not slots or (epoch == self._myself.config_epoch and (slots == confirmed or not slots & ~confirmed))
 
     def reset(self) -> None:
         self._confirmed, self._ballot = (-1, 0), None

@@ -4,7 +4,8 @@ A write is committed once every follower has acknowledged it. A replica is a fol
 the in-sync set until a set without it has been chosen, so any electable node has every committed write.
 
 A read needs a *lease* from every follower, which is its promise not to commit anything as a leader for LEASE_MS. That
-assumes only that monotonic clocks run, at rates within LEASE_MARGIN of each other.
+assumes only that monotonic clocks run, at rates within LEASE_MARGIN of each other. A write needs no lease, because its
+acknowledgement shows that the follower had not taken over.
 """
 
 from dataclasses import dataclass
@@ -41,7 +42,7 @@ class _Follower:
 
     Attributes:
         join_offset: It may be proposed for the set once it has acknowledged this offset.
-        owed_offset: The leader's offset at `owed_since_ms`, which it has yet to acknowledge.
+        owed_offset: What the leader had sent at `owed_since_ms`, which it has yet to acknowledge.
         asked_since_ms: When the oldest unanswered request for a lease was sent.
     """
 
@@ -183,7 +184,7 @@ class Followers:
         return due_ms
 
     def tick(self) -> None:
-        now_ms, offset = self._clock.now_ms, self._replication.offset()
+        now_ms, offset = self._clock.now_ms, self._replication.sent_offset()
         has_stalled = now_ms - self._checked_ms > self._config.node_timeout_ms / 2 + CHECK_PERIOD_MS
         self._checked_ms = now_ms
         for node_id, follower in self._followers.items():
@@ -197,7 +198,7 @@ class Followers:
 
     def _add(self, node_id: str) -> None:
         offset = self._replication.offset()
-        self._followers[node_id] = _Follower(offset, offset, self._clock.now_ms)
+        self._followers[node_id] = _Follower(offset, self._replication.sent_offset(), self._clock.now_ms)
         self.revision += 1
 
     def on_proposed(self, sync_set: SyncSet) -> None:

@@ -32,6 +32,14 @@ class LocalReplication(ABC):
     def offset(self) -> int:
         """Return the replication offset."""
 
+    def sent_offset(self) -> int:
+        """Return how much of the stream the replicas can have. The rest waits for this node's disk."""
+        return self.offset()
+
+    def is_synced(self) -> bool:
+        """Return whether no reply is waiting for this node's disk."""
+        return True
+
     @abstractmethod
     def position(self) -> tuple[str, int, int, int]:
         """Return the shard ID of the last `EpochStarted` in the data, and the fields of its `Position`."""

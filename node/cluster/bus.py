@@ -144,13 +144,10 @@ class Bus:
                 self._core.tick(self._driver.now_ms())
             self._driver.apply_effects()
 
-    def serve_once(self) -> bool:
-        """Block until a datagram arrives or a tick is due, and handle it. Return False if the bus is already busy."""
-        if self._driver.is_applying:
-            return False
+    def serve_once(self) -> None:
+        """Block until a datagram arrives or a tick is due, and handle it."""
         self._sockets.wait(max(0.0, self._core.next_deadline_ms() - self._driver.now_ms()))
         self.poll()
-        return True
 
     def _on_datagram(self, data: bytes, source: Address) -> bool:
         """Pass a datagram to the core, and return whether it was valid."""

@@ -15,6 +15,7 @@ from ..execution.admission import Admission
 from ..execution.blocking import Blocking
 from ..execution.client import CLIENT_JOINING, CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, Command
+from ..execution.commit.barrier import CommitBarrier
 from ..execution.connection import close_unanswered
 from ..execution.context import NodeContext
 from ..execution.dispatch.replay import RECORD
@@ -22,12 +23,11 @@ from ..networking.reactor import Reactor
 from ..protocol.errors import DOWN, CommandError
 from ..protocol.reply import OK
 from ..replication.replication import Replication
-from ..scripting.scripting import Scripting
 from ..storage.journal.epoch import DataEpoch
 from .core_setup import CORE_DIRECTIVES
 from .critical import CORE_INPUT, CORE_SECTION
 from .driver import CoreDriver
-from .held_output import HeldOutput
+from .in_sync import InSyncReplicas
 
 HANDSHAKE_WAIT_MS: Final = 1000
 """How long a replica's handshake waits for this node to become the leader."""
@@ -59,22 +59,15 @@ class Durability:
     blocking: Blocking
     reactor: Reactor
     clients: dict[int, Client]
-    scripting: Scripting
+    barrier: CommitBarrier
     replication: Replication
 
     def __post_init__(self) -> None:
         driver = self.driver
         self._config = self.context.config
         self._journal = self.context.journal
-        self._core = core = driver.core
-        self.output = HeldOutput(
-            self.reactor,
-            self.context,
-            core.leadership,
-            driver.now_ms,
-            self._renew_lease,
-            lambda: self.scripting.running,
-        )
+        self._core = driver.core
+        self._in_sync = InSyncReplicas(self.context, self.reactor, self.barrier, driver, self.replication.primary)
         self._set_aside = self.replication.set_aside
         self._rejects_writes = False
         self._has_unreplicated_writes = False
@@ -84,7 +77,6 @@ class Durability:
             self._config.on_change(name, self.apply)
         driver.handle(EpochStarted, self.start_epoch)
         driver.handle(DiscardUncommitted, lambda effect: self.discard(effect.reason))
-        driver.after_effects.append(self.output.schedule_release)
 
     @property
     def is_sync(self) -> bool:
@@ -112,14 +104,14 @@ class Durability:
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
         if holds_output:
             if not was_synchronous:
-                self.output.committed_changes, self._has_unreplicated_writes = self.context.keyspace.dirty, False
+                self._in_sync.replicated_changes, self._has_unreplicated_writes = self.context.keyspace.dirty, False
             self._update_replica_count()
-            self.output.enable()
+            self._in_sync.enable()
         else:
             if not self._may_send_held_output():
                 self.discard(halt_reason or "this node is not the leader any more")
             self._set_rejects_writes(rejects_writes=False)
-            self.output.disable()
+            self._in_sync.disable()
         self.context.admission.toggle(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command, on=bool(halt_reason))
         self.blocking.check_conditions()
 
@@ -130,14 +122,13 @@ class Durability:
         # 1. B is elected in sync mode, and runs a write before its epoch starts. 2. The mode changes, and B replies.
         # 3. B crashes. The write does not count towards B's position, so a copy without the write can be chosen.
         has_epoch = myself.is_primary and epoch.shard_id == myself.record.shard_id and epoch.end_offset is None
-        return has_switched and has_epoch and self.output.lag_ms <= SWITCH_LAG_MAX_MS
+        return has_switched and has_epoch and self.barrier.lag_ms <= SWITCH_LAG_MAX_MS
 
     def discard(self, reason: str) -> None:
         """Disconnect the clients whose pending output may reveal writes that will never be committed."""
-        reactor = self.reactor
-        if reactor.flush_or_hold is not None:
-            self.output.discard(reason)
-            if reactor.is_working:  # This iteration's output has not reached the barrier yet.
+        if self._in_sync.is_enabled:
+            self.barrier.discard(reason)
+            if self.reactor.is_working:  # This iteration's output has not reached the barrier yet.
                 close_unanswered(self.clients, reason)
 
     def _in_sync_ids(self) -> list[str]:
@@ -149,9 +140,9 @@ class Durability:
     def _update_replica_count(self) -> None:
         """Reject or allow writes according to `min-sync-replicas`."""
         is_short = len(self._in_sync_ids()[1:]) < self._config.min_sync_replicas
-        if is_short and not self._rejects_writes and self.output.committed_offset < self._journal.offset:
+        if is_short and not self._rejects_writes and self._in_sync.replicated_offset < self._journal.offset:
             self.discard("too few replicas are in sync")
-            self._has_unreplicated_writes |= self.output.committed_changes != self.context.keyspace.dirty
+            self._has_unreplicated_writes |= self._in_sync.replicated_changes != self.context.keyspace.dirty
         self._has_unreplicated_writes = self._has_unreplicated_writes and is_short and self._may_have_writes()
         self._set_rejects_writes(rejects_writes=is_short)
 
@@ -171,11 +162,6 @@ class Durability:
             return _NOT_ENOUGH_REPLICAS
         return _UNREPLICATED if self._has_unreplicated_writes and command.reveals_data else None
 
-    def _renew_lease(self) -> None:
-        with self.driver.changing() as core:
-            core.advance(self.driver.now_ms())
-            core.leadership.followers.renew_lease()
-
     def start_commit(self) -> int:
         """Append an empty entry and return its offset. Once that is committed, no follower was promoted before now."""
         if not self.is_sync:
@@ -184,7 +170,7 @@ class Durability:
         return self._journal.offset
 
     def is_committed(self, offset: int) -> bool:
-        return not self.is_sync or self.output.update_commit() >= offset
+        return not self.is_sync or self._in_sync.find_replicated_offset() >= offset
 
     # The journal
 
@@ -206,7 +192,7 @@ class Durability:
         # 1. A has a write that too few replicas have. 2. A restarts, or a replica with that write replaces it.
         # 3. The others drop out before they have synced. The write is still in flight, so no client may read it.
         may_have_writes = self._may_have_writes()
-        self.output.committed_changes = -1 if may_have_writes else self.context.keyspace.dirty
+        self._in_sync.replicated_changes = -1 if may_have_writes else self.context.keyspace.dirty
         self._has_unreplicated_writes = may_have_writes and self._rejects_writes
         self._append_epoch()
 
@@ -312,7 +298,7 @@ class Durability:
             with CORE_SECTION:
                 if self._core.leadership.followers.on_ack(node_id, incarnation, offset):
                     self.driver.apply_effects_soon()
-            self.output.on_ack()
+            self._in_sync.on_ack()
 
     def on_full_sync(self, node_id: str) -> None:
         if self.is_sync:
@@ -332,16 +318,17 @@ class Durability:
         if not self.is_sync:
             return fields
         members = self._in_sync_ids()
-        holds_output = self.reactor.flush_or_hold is not None
+        self._in_sync.find_replicated_offset()
+        lag_bytes = self._journal.offset - self._in_sync.replicated_offset
         return fields | {
             "cluster_sync_state": self._state(),
             "cluster_sync_members": ",".join(members),
             "cluster_sync_replicas": len(members[1:]),
             "cluster_min_sync_replicas": self._config.min_sync_replicas,
             "cluster_allow_data_loss": int(core.config.allow_data_loss),
-            "cluster_commit_lag_bytes": self._journal.offset - self.output.update_commit() if holds_output else 0,
-            "cluster_commit_lag_ms": round(self.output.lag_ms),
-            "cluster_held_output_bytes": self.output.held_bytes,
+            "cluster_commit_lag_bytes": lag_bytes if self._in_sync.is_enabled else 0,
+            "cluster_commit_lag_ms": round(self.barrier.lag_ms),
+            "cluster_held_output_bytes": self.barrier.held_bytes,
         }
 
     def _recovery_fields(self) -> dict[str, str | int]:

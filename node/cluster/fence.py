@@ -6,6 +6,7 @@ from collections.abc import Callable
 from ..execution.admission import Admission
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, Command
+from ..execution.commit.barrier import CommitBarrier, RoleCondition
 from ..execution.connection import Connection
 from ..execution.context import NodeContext
 from ..networking.reactor import Reactor
@@ -16,6 +17,7 @@ from .driver import CoreDriver
 
 log = logging.getLogger("pyredis")
 
+_IN_DOUBT = RoleCondition()
 _FLUSH_WITHOUT_QUORUM = CommandError(
     "This master has no quorum, so another node may be serving its keys. To empty only this node, as for "
     "CLUSTER RESET, first run CONFIG SET cluster-allow-data-loss yes",
@@ -40,6 +42,7 @@ class Fence:
         context: NodeContext,
         clients: dict[int, Client],
         *,
+        barrier: CommitBarrier,
         driver: CoreDriver,
         bus: Bus,
         running_script: Callable[[], ScriptRunner | None],
@@ -48,74 +51,82 @@ class Fence:
         self._context = context
         self._is_rejecting = False
         self._clients = clients
+        self._barrier = barrier
         self._driver = driver
         self._core = core = driver.core
         self._bus = bus
         self._running_script = running_script
         self._was_confirmed = core.health.confirmed
-        self._held: list[Connection] = []
-        self._postponed: list[Connection] = []
-        """The connections whose replies wait for the end of a script."""
+        self._unanswered: dict[Connection, None] = {}
+        """The connections that had a command or a reply under way when the doubt arose."""
         self._deadline_ms = 0.0
-        self.is_raised = False
-        """Whether `await_confirmation` must be called before the next command."""
-        driver.after_effects.append(self.update)
+        self._is_raised = False
+        """Whether the doubt must be resolved before the next command."""
+        driver.after_effects.append(self._update)
 
     def update_clock(self) -> None:
         """Update the reactor's clock. After a stall, let the core notice it before anything is run or answered."""
         now_ms = self._context.clock.update()
-        if now_ms <= self._bus.late_at_ms and not self.is_raised:
+        if now_ms <= self._bus.late_at_ms and not self._is_raised:
             return
         if (script := self._running_script()) is None:
             self._driver.advance()
-            if self.is_raised:
-                self.await_confirmation()
+            if self._is_raised and not self._driver.is_applying:
+                self._resolve()
             self._context.clock.update()
-        elif not script.is_busy:
-            self._postpone_replies()
-
-    def _postpone_replies(self) -> None:
-        """Keep the replies from before a slow script until it has ended, because the core cannot run meanwhile."""
-        # 1. A runs a write, and then a script. 2. B replaces A. 3. A starts to answer BUSY, and would send that reply.
-        if not self._core.is_serving() or self._core.durability.is_sync:
-            return
-        self._postponed = [each for each in self._list_connections() if each.has_pending_replies]
-        if self._skip_postponed not in self._reactor.commit_barrier:
-            self._reactor.commit_barrier.append(self._skip_postponed)
-            self._reactor.continue_later(self)
-
-    def _skip_postponed(self) -> None:
-        for connection in self._postponed:
-            self._reactor.unschedule(connection)
+        elif not script.is_busy and self._was_confirmed and self._core.is_serving():
+            # 1. A runs a write, and then a script, during which the core cannot run. 2. B replaces A.
+            # 3. A starts to answer BUSY, and would send the reply to that write.
+            self._raise()
 
     def on_time_slice(self) -> None:
-        """Once the script has ended, let the postponed replies pass the fence as usual."""
-        if self._running_script() is not None:
+        if self._running_script() is None:
+            self.update_clock()
+        else:
             self._reactor.continue_later(self)
-            return
-        self._reactor.commit_barrier.remove(self._skip_postponed)
-        postponed, self._postponed = self._postponed, []
-        for connection in postponed:
-            self._reactor.schedule(connection)
 
-    def _list_connections(self) -> list[Connection]:
-        return [each.connection for each in self._clients.values() if each.connection is not None]
-
-    def update(self) -> None:
-        """Hold back the pending replies if the core has just lost its confirmation."""
+    def _update(self) -> None:
         if self._is_rejecting != (self._core.health.may_be_replaced or self._core.leadership.is_recovering):
             self._is_rejecting = not self._is_rejecting
             self._context.admission.toggle(Admission.FENCE, CHECK_ANY, self._reject, on=self._is_rejecting)
         was_confirmed, self._was_confirmed = self._was_confirmed, self._core.health.confirmed
-        if not was_confirmed or self._was_confirmed or self._held or not self._core.is_serving():
-            return
-        self.is_raised = True
-        self._deadline_ms = self._core.now_ms + self._core.config.node_timeout_ms + self._core.config.rejoin_delay_ms
-        if self._core.durability.is_sync:
-            return  # No reply is sent without the replicas' acknowledgement and lease.
-        self._held = [each for each in self._list_connections() if each.has_pending_replies or each.client.running]
-        if self._held:
-            self._reactor.commit_barrier.append(self._release_replies)
+        if was_confirmed and not self._was_confirmed and self._core.is_serving():
+            self._raise()
+
+    def _raise(self) -> None:
+        core = self._core
+        self._is_raised = True
+        self._deadline_ms = core.now_ms + core.config.node_timeout_ms + core.config.rejoin_delay_ms
+        if core.durability.is_sync:
+            return  # No reply is sent without the replicas' acknowledgement or lease.
+        for client in self._clients.values():
+            if client.connection is not None and (client.connection.has_pending_replies or client.running):
+                self._unanswered[client.connection] = None
+        self._reactor.continue_later(self)
+        if self._barrier.role is None:
+            self._barrier.role = _IN_DOUBT
+            self._barrier.on_conditions_changed()
+
+    def _resolve(self) -> None:
+        """Block until it is known whether this node is still a primary, and then send or discard the held replies."""
+        core, health = self._core, self._core.health
+        # Serving other clients meanwhile would only give them CLUSTERDOWN, for what usually takes one round trip.
+        while core.myself.is_primary and not (health.confirmed or health.is_isolated):
+            if core.now_ms >= self._deadline_ms:
+                break
+            self._bus.serve_once()
+        self._is_raised, unanswered, self._unanswered = False, self._unanswered, {}
+        if unanswered and not (core.myself.is_primary and health.confirmed):
+            log.warning(
+                "This node may have been replaced. Closing %d connections instead of replying. Their last "
+                "writes may be lost. `pyredis-cluster events` shows whether there was a failover.",
+                len(unanswered),
+            )
+            for connection in unanswered:
+                connection.close("this node may have been replaced")
+        if self._barrier.role is _IN_DOUBT:
+            self._barrier.role = None
+            self._barrier.on_conditions_changed()
 
     def _reject(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         hides_data = self._core.leadership.is_recovering and not self._context.config.cluster_allow_reads_when_down
@@ -124,25 +135,3 @@ class Fence:
         if self._core.health.is_isolated and command.name in ("flushall", "flushdb"):
             return None if self._core.config.allow_data_loss else _FLUSH_WITHOUT_QUORUM
         return DOWN
-
-    def await_confirmation(self) -> bool:
-        """Block until it is known whether this node is still a primary, and return whether it is."""
-        core, health = self._core, self._core.health
-        self.is_raised = False
-        # Serving other clients meanwhile would only give them CLUSTERDOWN, for what usually takes one round trip.
-        while core.myself.is_primary and not (health.confirmed or health.is_isolated):
-            if core.now_ms >= self._deadline_ms or not self._bus.serve_once():
-                break
-        return core.myself.is_primary and health.confirmed
-
-    def _release_replies(self) -> None:
-        self._reactor.commit_barrier.remove(self._release_replies)
-        held, self._held = self._held, []
-        if not self.await_confirmation():
-            log.warning(
-                "This node may have been replaced. Closing %d connections instead of replying. Their last "
-                "writes may be lost. `pyredis-cluster events` shows whether there was a failover.",
-                len(held),
-            )
-            for connection in held:
-                connection.close("this node may have been replaced")

@@ -37,6 +37,12 @@ class LocalData(LocalReplication):
     def offset(self) -> int:
         return self._replication.offset
 
+    def sent_offset(self) -> int:
+        return self._replication.primary.sendable_offset
+
+    def is_synced(self) -> bool:
+        return self._replication.append_only.durable_offset() == self.offset()
+
     def position(self) -> tuple[str, int, int, int]:
         return self._journal.epoch.position(self.offset())
 

@@ -19,7 +19,6 @@ from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.pubsub.channels import PubSub
 from ..execution.pubsub.tracking import Tracking
-from ..modules.linked_keys import linked_names
 from ..modules.listeners import KeyspaceListeners
 from ..protocol.errors import DOWN, DOWN_READS_ONLY, SLOT_UNRELEASED, RedirectError
 from ..storage.keyspace.database import Database
@@ -220,7 +219,7 @@ class ClusterRouter:
         else:
             has_implicit_keys = command.calls_commands and command.is_write
         if command.module or command.group == "scripting" or command.name in ("rename", "renamenx"):
-            linked = [(database, name) for key in keys for name in linked_names(database, key)]
+            linked = [(database, name) for key in keys for name in database.list_linked_keys(key)]
             has_implicit_keys |= _count_missing(linked) > 0
         return TRYAGAIN if has_implicit_keys or self.keyspace_listeners.may_react_to(command, keys) else None
 

@@ -96,6 +96,7 @@ def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> byt
             raise CommandError("Transaction discarded because of previous errors.", "EXECABORT")
         if client.watch is not None:
             if client.watch.failed_or_expired():
+                client.await_all_writes()
                 return client.resp.null_array
             client.drop_watches()
         for reply in _run_queued(append_only, client, transaction):

@@ -227,6 +227,7 @@ class Blocking:
         """End a blocked command with `reply`, and resume the client."""
         args = client.blocked.args if client.blocked is not None else []
         self.release(client)
+        client.await_all_writes()
         if client.frontend is not None:
             client.frontend.on_unblocked(reply)
             return

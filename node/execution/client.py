@@ -3,6 +3,7 @@
 This module does no I/O. Replication and AOF loading use a `Client` without a connection.
 """
 
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -220,6 +221,7 @@ class Client:
         "reads_processed",
         "reply_mode",
         "resp",
+        "revealed_offset",
         "running",
         "script",
         "silent",
@@ -274,6 +276,8 @@ class Client:
         """Set for a replica, from the start of its handshake."""
         self.waiting_offset = 0
         """The journal offset after the client's last write, which WAIT waits for."""
+        self.revealed_offset = 0
+        """The offset of the latest write of another client that the pending output may reveal."""
         self.close_reason = ""
         self.subscriptions: dict[bytes, dict[bytes, None]] = {}
         """The subscribed names by `Topic.word`. Kinds without any are left out."""
@@ -306,8 +310,13 @@ class Client:
             self.pipelines += 1
             self.pipelined_commands += requests
 
+    def await_all_writes(self) -> None:
+        """Keep the pending output back until every write so far is committed, because it may reveal any of them."""
+        self.revealed_offset = sys.maxsize
+
     def push(self, message: bytes) -> None:
         """Send an out-of-band message: a published message, an invalidation or a MONITOR line."""
+        self.await_all_writes()
         if self.backend is not None:
             self.backend.push(message)
         elif self.frontend is not None:

@@ -212,6 +212,10 @@ class Command:
     """Whether it may need the ACL permission to write a key. Unlike `is_write`, this includes EVAL."""
     reads_keys: bool = False
     """Whether a client with tracking may cache its reply."""
+    reads_only_its_keys: bool = False
+    """Whether its reply shows no data but that of its key arguments, and of the commands that it calls."""
+    can_see_linked_keys: bool = False
+    """Whether its reply can show what a write to a linked key has done, as for the compaction of a time series."""
     single_key: int = 0
     """The position of its key if it always has exactly one, otherwise 0."""
     key_first: int = 0
@@ -252,6 +256,12 @@ class Command:
         key_flags = {word for spec in self.key_specs for word in spec.flags.split()}
         self.writes_keys = self.is_write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
         self.reads_keys = "readonly" in self.flags and self.group != "scripting"
+        has_other_keys = self.calls_commands or self.is_cluster_wide or self.name in ("sort", "sort_ro")
+        uses_no_keys = (
+            self.group in ("connection", "transactions") and self.name != "reset"
+        )  # RESET ends subscriptions.
+        self.reads_only_its_keys = uses_no_keys or (self.has_keys and not has_other_keys)
+        self.can_see_linked_keys = bool(self.module) or self.group in ("generic", "server")
         self.args_min = abs(self.arity)
         self.args_max = self.arity if self.arity > 0 else 1 << 32
         specs = self.key_specs

@@ -24,10 +24,12 @@ from .client import (
     CLIENT_BLOCKED,
     CLIENT_CLOSING,
     CLIENT_FORWARDING,
+    CLIENT_JOINING,
     CLIENT_MULTI,
     CLIENT_READONLY,
     CLIENT_RECEIVES_PUSHES,
     CLIENT_REPLICA,
+    CLIENT_REPLY,
     CLIENT_TRACKING,
     CLIENT_TRUSTED,
     Client,
@@ -74,7 +76,7 @@ MESSAGE_COPIED_MAX_BYTES = 4096
 _SUSPENDED = CLIENT_BLOCKED | CLIENT_FORWARDING | CLIENT_CLOSING
 """While a client has any of these flags, its queued commands do not run."""
 
-DIRECT_READ_FLAGS = CLIENT_MULTI | CLIENT_READONLY | CLIENT_TRACKING
+DIRECT_READ_FLAGS = CLIENT_JOINING | CLIENT_MULTI | CLIENT_READONLY | CLIENT_REPLICA | CLIENT_TRACKING
 """The C extension reads from a client that has no flags but these."""
 
 
@@ -168,7 +170,7 @@ class Connection:
         self.is_read_queued = False
         """Whether the socket is readable, and waits in `ConnectionHooks.stranger_reads`."""
         self.is_throttled = False
-        """Whether commands wait until the held output has been released."""
+        """Whether commands wait, because too much is waiting for a commit."""
 
     # Reading
 
@@ -234,7 +236,8 @@ class Connection:
             self.close("query buffer limit")
         if client.is_stranger:
             self._enforce_stranger_budget()
-        if (client.out or self.close_after_reply) and not self.closed:
+        # The commit barrier must also see a writer without replies, to throttle it.
+        if (client.out or self.close_after_reply or client.flags & CLIENT_REPLY) and not self.closed:
             self.reactor.schedule(self)
 
     @property
@@ -497,11 +500,8 @@ class Connection:
 
     # Output that waits for a commit
 
-    def hold(self, limit_bytes: int) -> int:
-        """Hold the output that was added since the last call, and return its size. `flush` must not be called now.
-
-        The client is throttled if more than `limit_bytes` are held.
-        """
+    def hold(self) -> int:
+        """Hold the output that was added since the last call, and return its size. `flush` must not be called now."""
         if self.messages:
             self.merge_messages()
         if not self.held_bytes:
@@ -510,35 +510,34 @@ class Connection:
         self.held_bytes += size
         if not self.held_bytes:
             self.flush()
-        elif self.writing or self.held_bytes > limit_bytes:
-            self.writing, self.is_throttled = False, self.held_bytes > limit_bytes
+        elif self.writing:
+            self.writing = False
             self._watch()
             self.hooks.check_output(self)
         return size
 
     def release(self, size: int) -> bool:
-        """Release the oldest `size` held bytes. Return True if none remain, in which case the caller must flush."""
+        """Release the oldest `size` held bytes. Return True if no other output remains, so that the caller flushes."""
         if not self.held_bytes or self.closed:
             return False
         self.held_bytes -= size
-        if self.held_bytes:
-            self._send_released()
-        elif self.is_throttled:
-            self.stop_holding()
-        return not self.held_bytes
-
-    def stop_holding(self) -> None:
-        """Stop holding output and throttling the client."""
-        self.held_bytes, self.is_throttled = 0, False
-        self.resume()
-
-    def _send_released(self) -> None:
+        self._released_bytes += size
         out = self.client.out
-        size = max(0, len(out) - self.held_bytes)
-        sent = self._send(out[:size])
-        if not self.closed:
-            del out[:sent]
-            self._released_bytes = size - sent
+        if len(out) == self._released_bytes and not self.messages:
+            return True
+        sent = self._send(out[: self._released_bytes])
+        del out[:sent]
+        self._released_bytes -= sent
+        return False
+
+    def set_throttled(self, *, is_throttled: bool) -> None:
+        """Stop or resume reading and running the client's commands."""
+        self.is_throttled = is_throttled
+        if is_throttled:
+            self._watch()
+            self.hooks.check_output(self)
+        else:
+            self.resume()
 
     # Closing
 
@@ -595,5 +594,6 @@ class TlsConnection(Connection):
 def close_unanswered(clients: dict[int, Client], reason: str) -> None:
     """Close the connections that have pending replies, which tells their clients that the outcome is unknown."""
     for client in [*clients.values()]:
-        if client.connection is not None and client.connection.has_pending_replies:
+        is_writing = client.running and client.context.journal.held  # Its transaction or script has not ended yet.
+        if client.connection is not None and (client.connection.has_pending_replies or is_writing):
             client.connection.close(reason)

@@ -1,18 +1,9 @@
 """Links between the values of a module. Two values of one type are linked while each names the other's key."""
 
-from collections.abc import Collection
 from typing import Any
 
 from ..execution.client import CLIENT_TRUSTED, Client
 from ..protocol.errors import CommandError
-from ..storage.keyspace.database import Database
-from ..storage.types.module import Box
-
-
-def linked_names(database: Database, key: bytes) -> Collection[bytes]:
-    """Return the keys that a key's value names. They need not exist."""
-    stored = database.get_raw(key)
-    return stored.value.linked_keys() if isinstance(stored, Box) else ()
 
 
 def find_linked(client: Client, key: bytes, name: bytes, box: type[Any]) -> Any:
@@ -40,7 +31,7 @@ def rename_in_linked_keys(client: Client, old: bytes, new: bytes) -> None:
         CommandError: Before any change, if one of them may be on another node, or the client may not write to it.
     """
     database, linked = client.db, {}
-    for name in linked_names(database, old):
+    for name in database.list_linked_keys(old):
         box = type(database.get_raw(old))
         if name not in (old, new) and (value := find_linked(client, old, name, box)) is not None:
             assert client.command is not None

@@ -279,7 +279,7 @@ class Outgoing:
             self._continue_connecting(sock)
         elif self.on_drained:
             self.on_drained()
-        self.flush()
+        self._reactor.schedule(self)
 
     def watch(self) -> None:
         """Update the events that the reactor watches for."""
@@ -304,6 +304,7 @@ class Outgoing:
                 return False
             if ready & WRITABLE or not self.connected:  # On macOS, a socket that failed to connect is not writable.
                 self.on_writable()
+                self.flush()
             if ready & ~WRITABLE:
                 self.on_readable()
         return True

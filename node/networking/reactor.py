@@ -9,7 +9,7 @@ An exchange with another node is a Trio task from `start_task`. It runs like a h
 
 import select
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Protocol, runtime_checkable
 
@@ -119,6 +119,32 @@ class _ResumeQueue(Handler):
                 self._reactor.fault(handler, error)
 
 
+class Wakeup(Handler):
+    """Lets another thread have `callback` called in the reactor. The constructor raises OSError."""
+
+    def __init__(self, reactor: Reactor, callback: Callable[[], None]) -> None:
+        self._reactor = reactor
+        self._callback = callback
+        self._read_fd, self._write_fd = HOST.pipe()
+        for fd in (self._read_fd, self._write_fd):
+            HOST.set_blocking(fd, False)
+        reactor.add(self._read_fd, self)
+
+    def trigger(self) -> None:
+        with suppress(OSError):  # A full pipe is readable already.
+            HOST.write(self._write_fd, b"\0")
+
+    def on_readable(self) -> None:
+        with suppress(BlockingIOError):  # `serve_others` has handled this event already.
+            HOST.read(self._read_fd, 4096)
+        self._callback()
+
+    def close(self) -> None:
+        self._reactor.remove(self._read_fd)
+        HOST.close(self._read_fd)
+        HOST.close(self._write_fd)
+
+
 def _nothing() -> None:
     return None
 
@@ -144,12 +170,12 @@ class Reactor:
         "_poller_fd",
         "_resume_queue",
         "_working",
+        "before_commit",
         "before_send",
         "busy_ns",
         "clock",
         "commit_barrier",
         "cycles",
-        "flush_or_hold",
         "linger_ms",
         "update_clock",
         "urgent",
@@ -182,13 +208,12 @@ class Reactor:
         """Work that cannot wait for other Trio tasks to be scheduled (the cluster bus). Must not raise."""
         self.before_send: list[Callable[[], None]] = []
         """Housekeeping that runs after the ready sockets were handled and before the commit barrier."""
-        self.commit_barrier: list[Callable[[], None]] = []
-        """The conditions that every reply and push must pass. Each returns once the pending output may be sent, or
-        closes the connections whose output may not. To pass it, output goes through `schedule`, never straight to
-        `flush`.
+        self.before_commit: list[Callable[[], None]] = []
+        """Work that no output may overtake, such as writing the AOF. It runs after `before_send`."""
+        self.commit_barrier: Callable[[Iterable[Flushable]], None] | None = None
+        """If set, it flushes the handlers with output, now or later. So output goes through `schedule`, never straight
+        to `flush`.
         """
-        self.flush_or_hold: Callable[[Iterable[Flushable]], None] | None = None
-        """If set, the barrier's last stage (`HeldOutput`). It flushes the handlers with output, now or later."""
 
     def is_behind(self, served: int) -> bool:
         """Return whether sockets may still be waiting after an iteration that served `served` clients."""
@@ -333,9 +358,9 @@ class Reactor:
                 hook()
             except Exception as error:
                 report("a before_send hook", error)
-        for condition in self.commit_barrier[:]:
+        for hook in self.before_commit[:]:
             try:
-                condition()
+                hook()
             except Exception:
                 panic(_BARRIER_FAILURE)
 
@@ -346,7 +371,7 @@ class Reactor:
         while self._pending:
             pending, self._pending = self._pending, {}
             try:
-                (self.flush_or_hold or self.flush_all)(pending)
+                (self.commit_barrier or self.flush_all)(pending)
             except Exception:
                 panic(_BARRIER_FAILURE)
         self._working = was_working

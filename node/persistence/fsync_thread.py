@@ -40,9 +40,11 @@ class DiskJob:
 
 
 class Disk:
-    """Runs jobs on a thread that starts with the first job and stops at `close`."""
+    """Runs jobs on a thread that starts with the first job and stops at `close`. That thread calls `on_done`."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_done: Callable[[], None] = lambda: None, name: str = "disk") -> None:
+        self._name = name
+        self._on_done = on_done
         self._jobs: SimpleQueue[DiskJob | None] = HOST.create_queue()
         self._thread: Thread | None = None
 
@@ -51,9 +53,10 @@ class Disk:
         job = DiskJob(work)
         if self._thread is None:
             try:
-                self._thread = HOST.start_thread("disk", self._run)
+                self._thread = HOST.start_thread(self._name, self._run)
             except RuntimeError:
                 job.run()
+                self._on_done()
                 return job
         self._jobs.put(job)
         return job
@@ -61,6 +64,7 @@ class Disk:
     def _run(self) -> None:
         while (job := self._jobs.get()) is not None:
             job.run()
+            self._on_done()
 
     def close(self) -> None:
         """Wait for the queued jobs and stop the thread."""

@@ -418,13 +418,13 @@ class Persistence:
         self._had_save_points |= bool(self._config.save)
         if not self.context.admission.has(Admission.FLUSH):
             self.context.admission.add(Admission.FLUSH, CHECK_ANY, lambda *_: self.finish_flush())
-            self.reactor.commit_barrier.append(self.finish_flush)
+            self.reactor.before_commit.append(self.finish_flush)
 
     def finish_flush(self) -> None:
         """Once the transaction or script has ended, save if there are save points or if an AOF lacks the flush."""
         if self.context.admission.has(Admission.FLUSH) and self.context.journal.held is None:
             self.context.admission.remove(Admission.FLUSH)
-            self.reactor.commit_barrier.remove(self.finish_flush)
+            self.reactor.before_commit.remove(self.finish_flush)
             must_save, self._had_save_points = self._had_save_points or self._config.save, False
             # SHUTDOWN NOSAVE aborts a script halfway.
             if (must_save or self.hooks.append_only.is_leftover()) and not self.context.state.is_stopping:

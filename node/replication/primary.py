@@ -49,6 +49,8 @@ class PrimarySide:
         self._journal = replication.context.journal
         self.identity = replication.identity
         self.backlog: Backlog | None = None
+        self.sendable_offset = 0
+        """The replicas get the stream up to here. It advances only in `flush`, after the AOF has been written."""
         self.links: dict[Client, ReplicaLink] = {}
         """The replicas that have sent PSYNC or SYNC, oldest first."""
         self._all_links: dict[Client, ReplicaLink] = {}
@@ -69,19 +71,20 @@ class PrimarySide:
 
     def flush(self) -> None:
         """Send new journal data to the replicas."""
-        backlog = self.backlog
+        backlog, append_only = self.backlog, self._replication.append_only
         if backlog is None:
             return
         if self._acks_wanted:
             self._acks_wanted = False
             backlog.quiet = False
             self._journal.append_control([b"REPLCONF", b"GETACK", b"*"])
+            append_only.flush()
         backlog.quiet = True
-        end = backlog.end
-        for link in [*self.links.values()]:
-            link.push(backlog)
+        self.sendable_offset = sendable = append_only.logged_offset()
+        for link in [*self.links.values()] if self.links else ():
+            link.push(backlog, sendable)
             offset, connection = link.next_offset, link.client.connection
-            if offset is not None and offset < end and connection is not None:
+            if offset is not None and offset <= sendable and connection is not None:
                 self._replication.output_limits.check(connection)
 
     def on_fault(self) -> None:
@@ -96,7 +99,7 @@ class PrimarySide:
         if (link := self.links.get(client)) is None:
             return
         if self.backlog is not None:
-            link.push(self.backlog)
+            link.push(self.backlog, self.sendable_offset)
         if self.full_sync is not None:
             self.full_sync.on_drained()
 
@@ -126,6 +129,7 @@ class PrimarySide:
             on_data = partial(self._replication.reactor.schedule, self)
             self.backlog = Backlog(size_bytes, self._journal.offset + 1, self._needed_from, on_data)
             self._journal.subscribe(self.backlog)
+            self.sendable_offset = self._journal.offset
             self._backlog_needed_at_ms = self._clock.monotonic_ms
 
     def estimate_offset(self) -> int:
@@ -174,7 +178,7 @@ class PrimarySide:
             branches = encode_branches(self._replication.branches) if link.run_id else b""
             client.out += b" ".join([reply.encode(), branches]).rstrip() + b"\r\n"
             link.resume(offset, self._clock.monotonic_ms)
-            link.push(backlog)
+            link.push(backlog, self.sendable_offset)
             self.partial_syncs += 1
             log.info("Partial resynchronization request from %s accepted. Sending %d bytes of backlog "
                      "starting from offset %d.", link.name, backlog.end - offset, offset)  # fmt: skip
@@ -337,7 +341,7 @@ class PrimarySide:
                 link.snapshot_sent(wait_for_ack=sync.marker is not None, now_ms=now_ms)
                 log.info("Synchronization with replica %s succeeded", link.name)
                 if self.backlog is not None:
-                    link.push(self.backlog)
+                    link.push(self.backlog, self.sendable_offset)
             else:
                 link.close("full sync failed")
         self.update_admission_check()
@@ -367,7 +371,7 @@ class PrimarySide:
             if self._replication.hooks.shard and link.node_id and may_commit:
                 self._replication.hooks.shard.on_ack(link.node_id, link.incarnation, offset)
             if self.backlog is not None:
-                link.push(self.backlog)
+                link.push(self.backlog, self.sendable_offset)
 
     def _list_online(self) -> list[ReplicaLink]:
         """Return the links that count as copies. A node that its cluster has removed can no longer take over."""

@@ -62,6 +62,9 @@ ACK_INTERVAL_MS = 1000
 OUTPUT_MAX_BYTES = 64 * 1024
 """The link is closed if the primary leaves more acknowledgements than this unread."""
 
+UNSYNCED_MAX_BYTES = 8 << 20
+"""The stream is not read while more of it than this is waiting for an fsync under `appendfsync always`."""
+
 STREAM_BULK_MAX_BYTES = 1 << 40
 """Effectively unlimited, because the primary has already applied its own limit."""
 
@@ -145,7 +148,9 @@ class PrimaryLink(Owner):
         self._handshake = trio.CancelScope()
         self._next_try_ms = 0
         self._snapshot_retry_ms = RETRY_INTERVAL_MS
-        self._last_ack_ms = 0
+        self._last_ack_ms = self._acknowledged_offset = 0
+        self._owed_offset = 0
+        """The primary is waiting for an ACK of this offset."""
         self._has_reported_saving = False
         self._reported_saves = replication.persistence.saves
         self.conflict: Conflict | None = None
@@ -496,17 +501,31 @@ class PrimaryLink(Owner):
             stream.save_wanted, append_only = False, self._replication.append_only
             self._replication.persistence.scheduled |= append_only.is_node_persistent and not append_only.is_on
         if stream.ack_wanted or (applied and self._context.state.is_synchronous):
-            stream.ack_wanted = False
-            self.acknowledge()
+            stream.ack_wanted, self._owed_offset = False, self._journal.offset
+        if self._acknowledged_offset < self._owed_offset or self._config.appendonly:
+            self.on_aof_progress()
         if self._shard and self._journal.epoch.numbers != epoch:
             self._shard.announce_copy()
         while stream.records and self._shard:
             self._shard.on_stream_record(stream.records.pop(0))
         stream.records.clear()
 
+    def on_aof_progress(self) -> None:
+        """Send an ACK that has waited for the disk, and read the stream only while the disk keeps up."""
+        if self.state is LinkState.CONNECTED and self._connection is not None:
+            durable = self._replication.append_only.durable_offset()
+            if (is_reading := self._journal.offset - durable <= UNSYNCED_MAX_BYTES) != self._connection.reading:
+                self._set_reading(is_reading)
+            if self._acknowledged_offset < min(durable, self._owed_offset):
+                self._send_ack(durable)
+
     def acknowledge(self) -> None:
-        """Send REPLCONF ACK with the applied offset."""
-        self._last_ack_ms = self._clock.monotonic_ms
+        """Send REPLCONF ACK with the offset that is applied and, under `appendfsync always`, on disk."""
+        self._owed_offset = self._journal.offset
+        self._send_ack(self._replication.append_only.durable_offset())
+
+    def _send_ack(self, offset: int) -> None:
+        self._last_ack_ms, self._acknowledged_offset = self._clock.monotonic_ms, offset
         append_only = self._replication.append_only
         if self._context.state.is_synchronous and append_only.is_failing_to_sync:
             more = [VOLATILE, b"1"]
@@ -518,7 +537,7 @@ class PrimaryLink(Owner):
             if persistence.saves != self._reported_saves:
                 more += [NEW_SAVE, b"1"]
         self._has_reported_saving, self._reported_saves = more[:2] == [SAVING, b"1"], persistence.saves
-        self._send([b"REPLCONF", b"ACK", b"%d" % self._journal.offset, *more])
+        self._send([b"REPLCONF", b"ACK", b"%d" % offset, *more])
 
     # Disconnection and timers
 

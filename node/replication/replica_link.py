@@ -182,21 +182,20 @@ class ReplicaLink:
         copied = len(self.client.out) if self.in_sync else 0
         return backlog.end - self.next_offset + copied
 
-    def push(self, backlog: Backlog) -> None:
-        """Send or buffer up to STREAM_OUTPUT_HIGH_BYTES of the stream. Call it again when the output has drained."""
+    def push(self, backlog: Backlog, last_offset: int) -> None:
+        """Send or buffer the next part of the stream up to `last_offset`. Call it again when the output has drained."""
         offset = self.next_offset
         connection = self.client.connection
-        if offset is None or not self.streaming or connection is None:
+        if offset is None or offset > last_offset or not self.streaming or connection is None:
             return
         out = self.client.out
         if connection.closed or len(out) >= STREAM_OUTPUT_HIGH_BYTES:
             return
-        data = backlog.read(offset, STREAM_OUTPUT_HIGH_BYTES)
-        if data:
-            self.next_offset = offset + len(data)
-            if not out and len(data) < STREAM_OUTPUT_HIGH_BYTES:
-                connection.send_at_once(data)
-                return
+        data = backlog.read(offset, min(last_offset + 1 - offset, STREAM_OUTPUT_HIGH_BYTES))
+        self.next_offset = offset + len(data)
+        if not out and len(data) < STREAM_OUTPUT_HIGH_BYTES:
+            connection.send_at_once(data)
+        else:
             out += data
             connection.send_later()
 

@@ -7,6 +7,7 @@ to the current offset.
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import NamedTuple, Protocol
 
 from ..execution.admission import Admission
@@ -57,6 +58,11 @@ _LOADING = LoadingError()
 _DEMOTED = CommandError(
     "force unblock from blocking operation, instance state changed (master -> replica?)", "UNBLOCKED"
 )
+
+
+@lru_cache(maxsize=16)
+def _encode_history(replid: str, branches: Branches) -> bytes:
+    return b" ".join([replid.encode(), encode_branches(branches)]).rstrip()
 
 
 class _Origin(NamedTuple):
@@ -216,9 +222,8 @@ class Replication:
 
     def history(self) -> bytes:
         """Return the replication ID and the branches for the AOF, or b"" if no replica could make use of them."""
-        if not (self.has_shared_history or self.has_position):
-            return b""
-        return b" ".join([self.identity.replid.encode(), encode_branches(self.branches)]).rstrip()
+        is_useful = self.has_position or self.has_shared_history
+        return _encode_history(self.identity.replid, self.branches) if is_useful else b""
 
     @property
     def has_position(self) -> bool:
@@ -495,9 +500,11 @@ class Replication:
 
     # Other callbacks
 
-    def on_unsynced_writes(self) -> None:
-        if self._state.is_synchronous and self.link is not None:
-            self.link.disconnect("AOF write failed")  # This drops the pending acknowledgement.
+    def on_aof_progress(self) -> None:
+        """Pass on what the AOF has written to the replicas, and acknowledge what it has synced."""
+        if self.link is not None:
+            self.link.on_aof_progress()
+        self.reactor.schedule(self.primary)
 
     def forget(self, client: Client) -> None:
         """Clean up after a client has disconnected, if it was a replica."""

@@ -36,6 +36,7 @@ from ..execution.client import (
 )
 from ..execution.client_info import client_type, memory_bytes
 from ..execution.command import Command, CommandTable
+from ..execution.commit.barrier import CommitBarrier
 from ..execution.memory.defrag import Defragmenter
 from ..execution.memory.eviction import Eviction
 from ..execution.memory.eviction_hold import EvictionHold
@@ -157,8 +158,15 @@ class DataNode(Server):
         """Create what copies the data to files and to other nodes."""
         context, reactor, functions = self.context, self.reactor, self.scripting.functions
         self.persistence = rdb = Persistence(context, reactor, self.latency, functions, self)
+        self.barrier = CommitBarrier(
+            context,
+            reactor,
+            self.dispatcher,
+            get_backlog=lambda: self.replication.primary.backlog,
+            is_script_busy=lambda: self.scripting.running is not None and self.scripting.running.is_busy,
+        )
         self.append_only: AppendOnlyFile = AppendOnlyFile(
-            context, self.blocking, reactor, self.clients, self.latency, rdb, self
+            context, self.blocking, reactor, self.barrier, self.clients, self.latency, rdb, self
         )
         aof = self.append_only
         self.replication: Replication = Replication(
@@ -259,7 +267,7 @@ class DataNode(Server):
             blocking=blocking,
             reactor=self.reactor,
             clients=self.clients,
-            scripting=self.scripting,
+            barrier=self.barrier,
             replication=replication,
         )
         self._cluster = Cluster(
@@ -328,6 +336,7 @@ class DataNode(Server):
             reactor,
             self.context,
             self.clients,
+            barrier=self.barrier,
             driver=driver,
             bus=self.bus,
             running_script=lambda: self.scripting.running,

@@ -39,7 +39,7 @@ class Interceptor(Owner):
         self._taps: dict[int, _Tap] = {}
         self._input = msgpack.Unpacker()
         self.is_open = True
-        self._reactor.commit_barrier.append(self._withhold_replies)
+        self._reactor.before_commit.append(self._withhold_replies)
         self._link = connector.create(
             self, ("127.0.0.1", port), tls=False, carries_data=False, output_max_bytes=_OUTPUT_MAX_BYTES
         )
@@ -57,7 +57,7 @@ class Interceptor(Owner):
         if self.is_open:
             self.is_open = False
             self._link.close()
-            self._reactor.commit_barrier.remove(self._withhold_replies)
+            self._reactor.before_commit.remove(self._withhold_replies)
         while self._taps:
             self._taps.popitem()[1].detach()
 

@@ -1,10 +1,12 @@
-"""Output that bypasses the commit barrier must not let later replies through."""
+"""The commit barrier between nodes: what waits for a replica or a slow disk, and what a restart then finds."""
 
+import signal
 from contextlib import closing
 
+import pytest
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
-from tests.simulator.nodes.script import run_inside, settle
+from tests.simulator.nodes.script import read_set_aside, run_inside, settle, wait_for
 from tests.simulator.nodes.world import World
 from tests.support.simulated import simulated
 
@@ -16,7 +18,7 @@ def test_invalidation_of_a_lost_slot_is_sent_at_once_and_not_held(world: World) 
     def lose_slots() -> int:
         primary.data.journal.append_control([b"PING"])  # No replica has this yet, so all output is held.
         primary.data.tracking.invalidate_slots(range(SLOT_COUNT))
-        return primary.data._data_effects.durability.output.held_bytes
+        return primary.data.barrier.held_bytes
 
     settle(world)
     with closing(world.access.connect(primary.address)) as reader:
@@ -25,3 +27,67 @@ def test_invalidation_of_a_lost_slot_is_sent_at_once_and_not_held(world: World) 
         reader.call("GET", "cached")
         assert run_inside(world, primary, lose_slots) == 0
         assert "cached" in str(reader.receive())
+
+
+def begin_write(world, node, *args):
+    connection = node.connect()
+    connection.begin([args])
+    world.scheduler.sleep(0.01)
+    return connection
+
+
+@pytest.mark.parametrize("slow", [0, 1], ids=["primary", "replica"])
+@simulated(topology="cluster", shards=1, replicas=2, is_sync=True, persistence="always")
+def test_slow_disk_delays_only_the_write_and_its_readers(world: World, slow: int) -> None:
+    settle(world)
+    primary, scheduler = (nodes := world.list_shards()[0])[0], world.scheduler
+    nodes[slow].machine.disk.sync_s, began_s = 0.3, scheduler.now_s
+    with begin_write(world, primary, "SET", "{a}written", 1) as writer:
+        assert primary.call("GET", "{a}other") is None
+        assert scheduler.now_s - began_s < 0.02
+        assert primary.call("GET", "{a}written") == b"1"
+        assert nodes[slow].data.append_only.synced_offset == primary.data.journal.offset
+        assert writer.finish() == [b"OK"]
+
+
+@simulated(topology="cluster", shards=1, replicas=1, is_sync=True, persistence="always")
+def test_write_to_an_idle_shard_needs_no_lease(world: World) -> None:
+    settle(world)
+    world.scheduler.sleep(0.2)
+    primary = world.list_primaries()[0]
+    assert primary.call("SET", "a", 1) == b"OK"
+    assert primary.core.leadership.followers.lease_until_ms() < primary.core.now_ms
+
+
+@pytest.mark.parametrize("has_lost_power", [False, True])
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_replica_is_ahead_of_its_primary_only_after_a_power_cut(world: World, has_lost_power: bool) -> None:
+    primary, replica = world.data_nodes
+    primary.call("SET", "acknowledged", 1)
+    settle(world)
+    normal_s, primary.machine.disk.sync_s = primary.machine.disk.sync_s, 100
+    with begin_write(world, primary, "SET", "first", "v" * 500), begin_write(world, primary, "SET", "second", 1):
+        assert (replica.call("EXISTS", "first"), replica.call("EXISTS", "second")) == (1, 0)
+        primary.machine.cut_power() if has_lost_power else primary.process.terminate(signal.SIGKILL)
+    primary.machine.disk.sync_s = normal_s
+    primary.start()
+    settle(world)
+    keys = sorted(primary.call("KEYS", "*"))
+    assert keys == sorted(replica.call("KEYS", "*")) == [b"acknowledged", b"first"][: 2 - has_lost_power]
+    assert primary.data.replication.primary.partial_syncs == (not has_lost_power)
+    assert len(read_set_aside(replica)) == has_lost_power
+
+
+@pytest.mark.parametrize("is_sync", [False, True])
+@simulated(topology="cluster", shards=1, replicas=2, persistence="always")
+def test_primary_with_a_hung_disk_is_replaced(world: World, is_sync: bool) -> None:
+    settle(world)
+    primary, *replicas = world.list_shards()[0]
+    primary.call("CONFIG", "SET", "cluster-durability", "sync" if is_sync else "async")
+    settle(world)
+    primary.machine.disk.sync_s = 1e6
+    with begin_write(world, primary, "SET", "a", 1):
+        world.scheduler.sleep(10)
+        assert primary.call("PING") == b"PONG"
+        world.scheduler.sleep(20)
+        wait_for(world, lambda: any(node.core.myself.is_primary for node in replicas))

@@ -326,6 +326,7 @@ class Backend:
 
     def invalidate(self, keys: bytes | None) -> None:
         """Forward an invalidation. The gateway applies the client's protocol version and REDIRECT."""
+        self._client.await_all_writes()
         self._send(Frame.INVALIDATE, keys or b"")
 
 

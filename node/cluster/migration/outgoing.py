@@ -70,6 +70,7 @@ PAUSED_SAVE_WAIT_MS = 1_000
 """How long writes stay paused for the target's second snapshot. After that, the handoff is postponed."""
 
 HANDOFF_ATTEMPTS_MAX = 3
+COMMIT_POLL_MS = 1
 
 
 @dataclass
@@ -194,6 +195,7 @@ class OutgoingMigration:
             for _ in range(HANDOFF_ATTEMPTS_MAX):
                 await self._catch_up()
                 self._pause_writes()
+                await self._wait_for_held_replies()
                 timeout = self._start_timeout(HANDOFF_TIMEOUT_MS, lambda: "the target did not answer in time")
                 if await self._drain(timeout):
                     await self._hand_off(timeout)
@@ -306,6 +308,12 @@ class OutgoingMigration:
             return f"no majority approved the handoff, because only {reachable} of {len(voters)} voters are reachable"
         cause = core.health.reason or "the voters are slow, or busy with a failover or another handoff"
         return f"no majority approved the handoff in time ({cause}); run `pyredis-cluster check`"
+
+    async def _wait_for_held_replies(self) -> None:
+        """Let the last writes be answered, because a node that loses its last slot discards its held replies."""
+        paused_ms = self._cluster.driver.now_ms()
+        while self._cluster.durability.barrier.held_since_ms <= paused_ms:
+            await self._reactor.sleep(COMMIT_POLL_MS)
 
     async def _drain(self, timeout: _Timeout) -> bool:
         """Wait until the target has every write, as durably as this shard. Return False if it saves too slowly."""

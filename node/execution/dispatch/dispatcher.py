@@ -4,6 +4,7 @@
 runs every command, whether it comes from a client, a transaction, a script or the journal.
 """
 
+from collections.abc import Callable
 from typing import Protocol
 
 from ...host.internal_errors import report
@@ -103,9 +104,11 @@ class Dispatcher:
         "_users",
         "blocking",
         "caller",
+        "committed_offset",
         "errors",
         "observers",
         "on_slow_command",
+        "on_uncommitted_read",
         "output_limits",
         "reply_max_bytes",
         "router",
@@ -133,6 +136,9 @@ class Dispatcher:
         """The number of error replies by code, for INFO errorstats."""
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
+        self.committed_offset = UNLIMITED
+        self.on_uncommitted_read: Callable[[Client, Command, list[bytes], int], None] = lambda *_: None
+        """Follows each command that changes nothing while the journal is beyond `committed_offset`."""
         self.observers: tuple[Observer, ...] = ()
         limiters.add(self)
 
@@ -187,7 +193,7 @@ class Dispatcher:
     def call(self, client: Client, command: Command, args: list[bytes]) -> bytes:
         """Run, journal and count an admitted command, and return its reply (Redis: call)."""
         keyspace, journal = self._keyspace, self._journal
-        dirty, began_ns = keyspace.dirty, HOST.monotonic_ns()
+        dirty, began_offset, began_ns = keyspace.dirty, journal.offset, HOST.monotonic_ns()
         outer_command, outer_caller = client.command, self.caller
         client.command, self.caller = command, client
         try:
@@ -196,7 +202,10 @@ class Dispatcher:
         except Exception as error:
             reply = self._reply_to_exception(client, command, args, error)
         entries, client.propagated = client.propagated, None
-        if keyspace.dirty != dirty and journal.active and not client.silent:
+        if keyspace.dirty == dirty:
+            if journal.offset > self.committed_offset:
+                self.on_uncommitted_read(client, command, args, began_offset)
+        elif journal.active and not client.silent:
             if entries is not None:
                 journal.append_all(client.db.index, entries)
             elif command.may_write:  # CLUSTER RESET, for example, deletes keys but must not be replayed.
@@ -326,6 +335,7 @@ class Dispatcher:
 
     def reject(self, client: Client, command: Command | None, error: CommandError) -> bytes:
         """Return the reply to a rejected command, and abort the client's transaction (Redis: rejectCommand)."""
+        client.await_all_writes()  # ASK, for example, shows that a key is missing.
         if client.backend is not None and client.backend.hand_back(error):
             return NO_REPLY
         if command is not None:

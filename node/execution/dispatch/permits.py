@@ -7,27 +7,31 @@ that does not match one gets the full checks. Permits are stored with the user, 
 from ...native.binding import overridden_in_c
 from ...protocol.arguments.glob import matches
 from ..client import (
+    CLIENT_JOINING,
     CLIENT_MIGRATION,
     CLIENT_MULTI,
     CLIENT_NO_LISTENERS,
     CLIENT_NO_WRITES,
     CLIENT_READONLY,
+    CLIENT_REPLICA,
     CLIENT_SCRIPT,
     CLIENT_TRACKING,
     Client,
 )
-from ..command import CHECK_CHANNELS, CHECK_KEYS, Command
+from ..command import CHECK_CHANNELS, CHECK_KEYS, CHECK_STATUS, Command
 from ..interfaces import Action, Permit
 
 DATABASE_SHIFT = 22
 """A client's permits are filed under its flags, with the number of its database in the bits from here on."""
 
 _CACHEABLE_FLAGS = (
-    CLIENT_MIGRATION
+    CLIENT_JOINING
+    | CLIENT_MIGRATION
     | CLIENT_MULTI
     | CLIENT_NO_LISTENERS
     | CLIENT_NO_WRITES
     | CLIENT_READONLY
+    | CLIENT_REPLICA
     | CLIENT_SCRIPT
     | CLIENT_TRACKING
 )
@@ -36,14 +40,16 @@ _CACHEABLE_FLAGS = (
 
 def grant_permit(client: Client, command: Command, name: bytes, action: Action | None = None) -> None:
     """Remember that the client's command was admitted under `name`, unless that may depend on its arguments."""
-    if client.flags & ~_CACHEABLE_FLAGS or command.parent or command.subcommands or "admin" in command.flags:
+    is_admin = "admin" in command.flags and not client.flags & CLIENT_REPLICA  # A replica sends an ACK for each commit.
+    if client.flags & ~_CACHEABLE_FLAGS or command.parent or command.subcommands or is_admin:
         return
     user, index = client.user, client.db.index
     permits = user.permits.setdefault(client.flags | index << DATABASE_SHIFT, {})
     if name in permits or not (name.isupper() or name.islower()):  # Mixed case has too many spellings.
         return
     if (patterns := user.sufficient_patterns(command, index)) != ():
-        check_mask = -1 if command.name == "exec" else command.check_mask  # Any check may apply to a queued command.
+        # Any check that can reject a command may apply to a queued one.
+        check_mask = ~CHECK_STATUS if command.name == "exec" else command.check_mask
         is_routed = bool(command.check_mask & CHECK_KEYS) and not client.flags & CLIENT_MIGRATION
         permits[name] = Permit(command, action, check_mask, patterns, is_routed)
 

@@ -63,7 +63,7 @@
     X(subexpires)
 #define DISPATCHER_SLOTS(X) \
     X(blocking) X(caller) X(_clock) X(_journal) X(_keyspace) X(observers) X(on_slow_command) \
-    X(reply_max_bytes) X(slow_ns)
+    X(committed_offset) X(on_uncommitted_read) X(reply_max_bytes) X(slow_ns)
 #define ENGINE_SLOTS(X) X(_host) X(_interpreter) X(_memory_max_bytes)
 #define ENTRY_WRITER_SLOTS(X) X(expires) X(mappings) X(progress)
 #define EXPIRY_SLOTS(X) X(_buckets) X(_when)
@@ -75,7 +75,7 @@
 #define PROGRESS_SLOTS(X) X(after_key) X(keys_done)
 #define REACTOR_SLOTS(X) \
     X(_events_max) X(_handlers) X(_pending) X(_poller_fd) X(_must_yield) X(_working) X(before_send) X(busy_ns) \
-    X(clock) X(commit_barrier) X(cycles) X(flush_or_hold) X(linger_ms) X(update_clock)
+    X(before_commit) X(clock) X(commit_barrier) X(cycles) X(linger_ms) X(update_clock)
 #define OPEN_BLOCK_SLOTS(X) X(bytes_max) X(deleted) X(entries) X(ids)
 #define STREAM_VALUE_SLOTS(X) X(_blocks) X(_starts) X(entries_added) X(first_id) X(last_id) X(length) X(max_deleted_id)
 #define RUNNER_SLOTS(X) X(_client) X(_wrote)

@@ -68,14 +68,24 @@ def check(manifest_path: PurePath, manifest: Manifest) -> Inventory:
     return record
 
 
-def save_synced_size(manifest_path: PurePath, number: int, size: int) -> None:
-    """Record a finished fsync. A power cut may leave an earlier record, which proves less."""
-    with suppress(OSError):
-        fd = HOST.open(manifest_path.with_suffix(_SYNCED), os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            HOST.pwrite(fd, _add_checksum(_SYNCED_FORMAT % (number, size)), 0)
-        finally:
-            HOST.close(fd)
+class SyncedSizes:
+    """Records the finished fsyncs of one file. A power cut may leave an earlier record, which proves less."""
+
+    def __init__(self, manifest_path: PurePath, number: int) -> None:
+        self._path = manifest_path.with_suffix(_SYNCED)
+        self._number = number
+        self._fd = -1
+
+    def save(self, size: int) -> None:
+        with suppress(OSError):
+            if self._fd < 0:
+                self._fd = HOST.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            HOST.pwrite(self._fd, _add_checksum(_SYNCED_FORMAT % (self._number, size)), 0)
+
+    def close(self) -> None:
+        if self._fd >= 0:
+            HOST.close(self._fd)
+            self._fd = -1
 
 
 def reset_synced_size(manifest_path: PurePath, number: int, size: int) -> None:
@@ -89,7 +99,7 @@ def reset_synced_size(manifest_path: PurePath, number: int, size: int) -> None:
 
 
 def read_synced_size(manifest_path: PurePath, entry: FileEntry) -> int | None:
-    """Return what `save_synced_size` has recorded for an incremental file, if anything. Raises OSError."""
+    """Return what `SyncedSizes` has recorded for an incremental file, if anything. Raises OSError."""
     number, _, size = _read_checked(manifest_path.with_suffix(_SYNCED)).partition(b" ")
     return int(size) if size and entry.kind != BASE and int(number) == entry.number else None
 

@@ -1,13 +1,15 @@
 """The append-only file: enabling it, flushing it before replies, and handling disk errors (Redis: aof.c).
 
-With `appendfsync always`, no reply is sent before its write is on disk. While the disk is failing, writes are rejected
-and unwritten data is kept for a retry.
+With `appendfsync always`, the commit barrier holds each reply until its write is on disk. The writes that arrive during
+one fsync form the *group* of the next. While the disk is failing, writes are rejected and unwritten data is kept for a
+retry.
 """
 
 import enum
 import logging
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import PurePath
 from typing import Final, Protocol
 
@@ -19,13 +21,14 @@ from ...execution.admission import Admission
 from ...execution.blocking import Blocking
 from ...execution.client import CLIENT_PRIMARY, Client
 from ...execution.command import CHECK_ANY, Command
+from ...execution.commit.barrier import CommitBarrier
 from ...execution.connection import close_unanswered
 from ...execution.context import NodeContext
 from ...execution.observability.latency import LatencyMonitor
 from ...host.files import TrackedPath, sync_path, write_snapshot_file
 from ...host.internal_errors import panic
 from ...host.system import HOST
-from ...networking.reactor import Reactor
+from ...networking.reactor import Reactor, Wakeup
 from ...protocol.errors import CommandError
 from ...storage.codecs.errors import LoadError
 from ...storage.journal.backlog import Backlog
@@ -34,6 +37,7 @@ from ..latest import position_aux
 from ..snapshots import Persistence, ReplicationHistory
 from . import inventory
 from .directory import AofFiles
+from .group_delay import GroupDelay
 from .rewrite import AofRewriter
 from .writer import AofWriter
 
@@ -44,6 +48,8 @@ WRITEBACK_MS: Final = 30_000
 SYNC_INTERVAL_MS: Final = 1000
 POSTPONED_MAX_MS: Final = 2000
 """With `everysec`, the longest that a write is postponed for a running fsync."""
+HUNG_NS: Final = 15_000_000_000
+"""With `always`, the node stops answering once an fsync has taken this long, so that a replica takes over."""
 
 LOG_INTERVAL_MS: Final = 30_000
 """The interval between log messages about a persistent error."""
@@ -64,8 +70,8 @@ class AofSource(ReplicationHistory, Protocol):
 
     @property
     def primary(self) -> BacklogOwner: ...
-    def on_unsynced_writes(self) -> None:
-        """Handle a failure of `appendfsync always`, after which the latest writes must not be acknowledged."""
+    def on_aof_progress(self) -> None:
+        """Handle a change of `logged_offset` or `durable_offset`."""
 
 
 class AofHooks(Protocol):
@@ -100,6 +106,7 @@ class AppendOnlyFile:
     context: NodeContext
     blocking: Blocking
     reactor: Reactor
+    barrier: CommitBarrier
     clients: dict[int, Client]
     latency: LatencyMonitor
     persistence: Persistence
@@ -119,14 +126,19 @@ class AppendOnlyFile:
         self.delayed_fsyncs = 0
         self.files = AofFiles(self._config)
         self.rewriting = AofRewriter(self)
-        self._disk = Disk()
+        self._wakeup: Wakeup | None = None
+        self._disk = Disk(self._wake_up)
+        self._timer = Disk(self._wake_up, "group-delay")  # Trio's timers are too coarse while the reactor is busy.
+        self._group_delay = GroupDelay(lambda seconds: self._timer.begin(partial(HOST.sleep, seconds)))
         self._writer: AofWriter | None = None
         self._directory: TrackedPath | None = None
         """Where the writer's file is. CONFIG SET dir does not move it."""
-        self._file_number = 0
-        """The number of the writer's file. After a failed `next_file`, the manifest lists a later one."""
+        self._synced_sizes = inventory.SyncedSizes(self.files.manifest_path, 0)
+        self._awaited: AofWriter | None = None
+        """The writer, while replies wait for its fsyncs."""
         self._next_sync_ms = self._postponed_since_ms = self._logged_ms = 0
         self._config.on_change("appendonly", self._on_appendonly_change)
+        self._config.on_change("appendfsync", self._on_appendfsync_change)
         self._config.on_change("aof-disable-auto-gc", self.rewriting.clean)
 
     # -- Startup
@@ -171,12 +183,24 @@ class AppendOnlyFile:
         """Switch to writing to `path` and close the previous file. Raises OSError."""
         header = self.files.encode_id(b"%d.incr" % number) + self._select_header()
         self._directory = TrackedPath(self.files.directory)
+        self._wakeup = self._wakeup or Wakeup(self.reactor, self._on_disk_job_done)
         writer = AofWriter(self, self._disk, path, header=header, is_new=is_new)
         if self._writer is None:
-            self.reactor.commit_barrier.append(self.flush)
+            self.reactor.before_commit.append(self.flush)
         else:
             self._writer.close()
-        self._writer, self._file_number = writer, number
+        self._synced_sizes.close()
+        self._writer, self._synced_sizes = writer, inventory.SyncedSizes(self.files.manifest_path, number)
+        self._update_barrier()
+
+    def _update_barrier(self) -> None:
+        """Make replies wait for the disk under `appendfsync always`, unless an error keeps clients from the data."""
+        is_awaited = self._config.appendfsync == "always" and self.error is None
+        before, self._awaited = self._awaited, self._writer if is_awaited else None
+        if (before is None) != (self._awaited is None):
+            self.barrier.synced = None if self._awaited is None else self.durable_offset
+            self.barrier.on_conditions_changed()
+            self.hooks.replication.on_aof_progress()
 
     def _select_header(self) -> bytes:
         """Return the SELECT that starts an empty file on a replica. On a primary, make the journal emit one."""
@@ -241,7 +265,7 @@ class AppendOnlyFile:
     def on_synced(self, size: int) -> None:
         """Record how much of the current file is on disk, so that damage to it cannot pass for a power cut."""
         if self.is_on:
-            inventory.save_synced_size(self.files.manifest_path, self._file_number, size)
+            self._synced_sizes.save(size)
 
     @property
     def size(self) -> int:
@@ -267,6 +291,21 @@ class AppendOnlyFile:
     def synced_offset(self) -> int:
         """The journal offset up to which data is on disk, or -1 if the AOF is off or incomplete."""
         return -1 if self._writer is None or self.state is not State.ON else self._writer.synced_offset
+
+    def logged_offset(self) -> int:
+        """Return how much of the journal the replicas may have.
+
+        Under `appendfsync always`, they get each group once it is in the file. So the disks sync at the same time, and
+        a replica can be ahead of this node's files only after a power cut.
+        """
+        return self._journal.offset if self._awaited is None else self._awaited.offset
+
+    def durable_offset(self) -> int:
+        """Return how much of the journal is as durable as `appendfsync` demands before a reply."""
+        if (writer := self._awaited) is None:
+            return self._journal.offset
+        skips_fsync = self._config.no_appendfsync_on_rewrite and self.persistence.child_active
+        return writer.offset if skips_fsync else writer.synced_offset
 
     def position_aux(self) -> dict[bytes, bytes]:
         """Return the AUX field by which a restart compares an RDB file that is taken now with the AOF."""
@@ -297,33 +336,52 @@ class AppendOnlyFile:
     def _write(self, writer: AofWriter, force: bool) -> None:
         config = self._config
         policy = config.appendfsync
-        if writer.sync_job and writer.poll_sync():
-            self.blocking.check_conditions()
-        if writer.offset != self._journal.offset:
-            if policy == "everysec" and writer.sync_job and not force and self._may_postpone():
+        skips_fsync = config.no_appendfsync_on_rewrite and self.persistence.child_active
+        if writer.sync_job:
+            self._poll_fsync(writer)
+        if group_bytes := self._journal.offset - writer.offset:
+            if policy == "always":
+                if not (force or skips_fsync) and (writer.sync_job or self._group_delay.is_waiting(group_bytes)):
+                    return
+            elif policy == "everysec" and writer.sync_job and not force and self._may_postpone():
                 return
             if self.flush_sleep_us:
                 HOST.sleep(self.flush_sleep_us / 1e6)
             self._postponed_since_ms = 0
-            started_ns = HOST.monotonic_ns()
+            started_ns = config.latency_monitor_threshold and HOST.monotonic_ns()
             writer.write()
-            self.latency.add("aof-write", HOST.monotonic_ns() - started_ns)
-        skips_fsync = config.no_appendfsync_on_rewrite and self.persistence.child_active
-        if skips_fsync or writer.offset == writer.synced_offset:
+            if started_ns:
+                self.latency.add("aof-write", HOST.monotonic_ns() - started_ns)
+        if skips_fsync or writer.sync_job or writer.offset == writer.synced_offset:
             return
-        if policy == "always":
-            started_ns = HOST.monotonic_ns()
-            self._sync(writer)
-            self.latency.add("aof-fsync-always", HOST.monotonic_ns() - started_ns)
-        elif policy == "everysec" and writer.sync_job is None and self._clock.monotonic_ms >= self._next_sync_ms:
-            self._next_sync_ms = self._clock.monotonic_ms + SYNC_INTERVAL_MS
+        now_ms = self._clock.monotonic_ms
+        if policy == "always" or now_ms >= (writer.dirty_ms + WRITEBACK_MS if policy == "no" else self._next_sync_ms):
+            self._next_sync_ms = now_ms + SYNC_INTERVAL_MS
             writer.begin_sync()
-        elif policy == "no" and writer.sync_job is None and self._clock.monotonic_ms >= writer.dirty_ms + WRITEBACK_MS:
-            writer.begin_sync()
+
+    def _poll_fsync(self, writer: AofWriter) -> None:
+        uncommitted_bytes = self._journal.offset - writer.synced_offset
+        if writer.poll_sync():
+            if self._awaited is not None:
+                self.latency.add("aof-fsync-always", took_ns := HOST.monotonic_ns() - writer.sync_began_ns)
+                if not self.context.state.is_replica:  # A replica gets its primary's groups.
+                    self._group_delay.on_fsync(took_ns, uncommitted_bytes)
+            self._on_fsync_done()
+
+    def _wake_up(self) -> None:
+        if self._wakeup is not None:
+            self._wakeup.trigger()
+
+    def _on_disk_job_done(self) -> None:
+        self.reactor.schedule(self.barrier)  # `flush` runs first, and takes the result.
+
+    def _on_fsync_done(self) -> None:
+        self.blocking.check_conditions()
+        self.hooks.replication.on_aof_progress()
 
     def _sync(self, writer: AofWriter) -> None:
         writer.sync()
-        self.blocking.check_conditions()
+        self._on_fsync_done()
 
     def _may_postpone(self) -> bool:
         """Return whether to postpone a write that the running fsync would block."""
@@ -342,17 +400,17 @@ class AppendOnlyFile:
         if self.error is None or now_ms - self._logged_ms > LOG_INTERVAL_MS:
             self._logged_ms = now_ms
             log.warning("Error writing to the AOF file: %s", error.strerror)
-        is_first = self.error is None
-        self._set_error(error)
-        if is_first and self._config.appendfsync == "always":
+        self.error = error
+        if self._awaited is not None:
             # Disconnect instead of replying: an OK would promise durability for a write that may be lost.
             close_unanswered(self.clients, "AOF write failed")
-            self.hooks.replication.on_unsynced_writes()
+        self._set_error(error)
 
     def _set_error(self, error: OSError | None) -> None:
         """Reject writes on a primary while there is a write error; otherwise accept them."""
         self.error = error
         self.context.admission.toggle(Admission.AOF_ERROR, CHECK_ANY, self._reject_write, on=self.error is not None)
+        self._update_barrier()
 
     def _reject_write(self, client: Client, command: Command, args: list[bytes]) -> CommandError | None:
         rejects_reads = self.is_failing_to_sync  # They could show an unacknowledged write that a restart undoes.
@@ -383,6 +441,11 @@ class AppendOnlyFile:
             self._mark_end()
             self.stop()
 
+    def _on_appendfsync_change(self) -> None:
+        if self._awaited is not None:
+            self.sync()  # The held replies still promise that.
+        self._update_barrier()
+
     def _mark_end(self) -> None:
         """Show `import --until` that the file ends because the AOF was turned off, and not because writes did."""
         if self._writer is not None and self._config.aof_timestamp_enabled and self.sync():
@@ -395,7 +458,7 @@ class AppendOnlyFile:
         self._write_history()
         if self._writer is not None and self.error is None:
             try:
-                self._writer.sync()
+                self._sync(self._writer)
             except OSError as error:
                 self._on_write_error(error)
         return self.error is None
@@ -412,11 +475,14 @@ class AppendOnlyFile:
     def discard(self) -> None:
         """Close the file without writing pending data, and clear any write error."""
         if self._writer is not None:
+            if self.durable_offset() != self._journal.offset:
+                self.barrier.discard("the AOF is being replaced")
             self._writer.close()
+            self._synced_sizes.close()
             self._writer = None
             self.persistence.on_aof_changed()
+            self.reactor.before_commit.remove(self.flush)
             self._set_error(None)
-            self.reactor.commit_barrier.remove(self.flush)
             self.blocking.check_conditions()
 
     def data_replaced(self) -> None:
@@ -474,7 +540,10 @@ class AppendOnlyFile:
 
     def cron(self) -> None:
         """Retry failed or postponed writes, run the `everysec` fsync and start any rewrite that is due."""
-        self.flush(force=self.error is not None)
+        writer = self._awaited
+        if writer is not None and writer.sync_job and HOST.monotonic_ns() - writer.sync_began_ns > HUNG_NS:
+            writer.wait()
+        self.reactor.batch(lambda: self.flush(force=self.error is not None))
         self._write_history()
         self.rebuild_if_deleted()
         self.rewriting.cron()
@@ -490,4 +559,8 @@ class AppendOnlyFile:
             log.info("Calling fsync() on the AOF file.")
             self.stop()
         self._disk.close()
+        self._timer.close()
+        if self._wakeup is not None:
+            self._wakeup.close()
+            self._wakeup = None
         self.files.lock.release()

@@ -74,10 +74,13 @@ class AofWriter:
         self.sync_job: DiskJob | None = None
         """The latest fsync, until `poll_sync` has taken its result."""
         self._sync_target = (0, 0, 0)
+        self.sync_began_ns = 0
         self.dirty_ms = inf
         """The monotonic time of the first write since an fsync has begun."""
         self._stamp = _NO_STAMP
         self._history = b""
+        self._annotated: tuple[int, bool, bytes] | None = None
+        """The second, the role and the history of the last block. While they last, a block needs only a checksum."""
         self._unsynced_blocks = bytearray()
         """For each block after `synced_size`: `_BLOCK`, and the prefix that precedes its journal data."""
         self._has_failed_sync = False
@@ -94,21 +97,26 @@ class AofWriter:
 
     def write(self, *, is_last: bool = False) -> None:
         """Append the journal data after `offset`, as one block. With `is_last`, no later write is logged. O(bytes)."""
-        start, end, history = self.offset, self._journal.offset, self._replication.history()
-        self.dirty_ms = min(self.dirty_ms, self._context.clock.monotonic_ms)
-        is_behind = is_last or self._context.state.is_replica
-        timestamp, mark = self._take_timestamp(is_behind=is_behind)
-        prefix = (self._header if self.size == self._header_offset else b"") + mark
-        if history != self._history:
-            prefix += encode_history(start, history)
-        if 0 < end - start <= WRITE_MAX_BYTES:
-            data = self._read(start, end)
-            prefix = self._annotate(timestamp, [prefix + data]) + prefix
-            self._append([prefix + data])
-        else:  # Read it twice rather than copy it as a whole.
-            prefix = self._annotate(timestamp, self._read_block(prefix, start, end)) + prefix
-            self._append(self._read_block(prefix, start, end))
-        self.offset, self._history = end, history
+        start, end, context = self.offset, self._journal.offset, self._context
+        is_behind, history = is_last or context.state.is_replica, self._replication.history()
+        second = context.config.aof_timestamp_enabled and context.clock.real_unix_ms // 1000
+        timestamp = prefix = b""
+        if (second, is_behind, history) != self._annotated:  # This runs for every request, and those rarely change.
+            timestamp, mark = self._take_timestamp(is_behind=is_behind)
+            prefix = (self._header if self.size == self._header_offset else b"") + mark
+            if history != self._history:
+                prefix += encode_history(start, history)
+        if self.dirty_ms is inf:
+            self.dirty_ms = context.clock.monotonic_ms
+        is_small = 0 < end - start <= WRITE_MAX_BYTES  # A large block is read twice rather than copied as a whole.
+        data = self._read(start, end) if is_small else b""
+        if context.config.aof_checksum:
+            chunks = (prefix + data,) if is_small else self._read_block(prefix, start, end)
+            offset = self.size + len(timestamp)
+            prefix = encode_header(chunks, offset, offset - self.synced_size) + prefix
+        prefix = timestamp + prefix
+        self._append((prefix + data,) if is_small else self._read_block(prefix, start, end))
+        self.offset, self._history, self._annotated = end, history, (second, is_behind, history)
         self._unsynced_blocks += _BLOCK.pack(end, len(prefix)) + prefix
 
     def _read(self, start: int, end: int) -> bytes:
@@ -137,29 +145,23 @@ class AofWriter:
             return b"", b""
         return b"#TS:%d\r\n" % now_s, BEHIND_MARK + b"\r\n" if is_behind else b""
 
-    def _annotate(self, timestamp: bytes, chunks: Iterable[bytes]) -> bytes:
-        """Return the lines that precede a block: its timestamp and, if configured, its checksum."""
-        if not self._context.config.aof_checksum:
-            return timestamp
-        offset = self.size + len(timestamp)
-        return timestamp + encode_header(chunks, offset, offset - self.synced_size)
-
     def _append(self, chunks: Iterable[bytes]) -> None:
         try:
-            self._repair()
+            if self._has_stale_tail or self._has_failed_sync:
+                self._repair()
             self.size = self._write_at(self.size, chunks)
         except OSError:
             self._has_stale_tail = True
-            self._stamp = _NO_STAMP  # Its annotation may be among the removed bytes.
+            self._stamp, self._annotated = _NO_STAMP, None  # Its annotation may be among the removed bytes.
             with suppress(OSError):
                 self._repair()
             raise
 
     def _write_at(self, position: int, chunks: Iterable[bytes]) -> int:
         for data in chunks:
-            while data:
-                written = HOST.pwrite(self._fd, data, position)
+            while data and (written := HOST.pwrite(self._fd, data, position)) < len(data):
                 position, data = position + written, data[written:]
+            position += len(data)
         return position
 
     def _repair(self) -> None:
@@ -185,7 +187,7 @@ class AofWriter:
         assert self.sync_job is None, "its error would be lost"
         self._repair()
         self._sync_target = self.size, self.offset, len(self._unsynced_blocks)
-        self.dirty_ms = inf
+        self.dirty_ms, self.sync_began_ns = inf, HOST.monotonic_ns()
         self.sync_job = self._disk.begin(partial(HOST.sync_data, self._fd))
 
     def poll_sync(self) -> bool:

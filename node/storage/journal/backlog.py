@@ -124,11 +124,13 @@ class Backlog:
     def read(self, offset: int, limit_bytes: int) -> bytes:
         """Return up to `limit_bytes` from `offset`, or b"" at the end."""
         starts = self._starts
-        index = len(starts) - 1 if offset >= starts[-1] else bisect_right(starts, offset) - 1
+        if (position := offset - starts[-1]) >= 0:
+            return bytes(self._tail[position : position + limit_bytes])
+        index = bisect_right(starts, offset) - 1
         assert index >= 0
         position = offset - starts[index]
         part = bytes(self._blocks[index][position : position + limit_bytes])
-        if len(part) == limit_bytes or index == len(starts) - 1:
+        if len(part) == limit_bytes:
             return part
         parts = [part]
         left = limit_bytes - len(part)

@@ -5,7 +5,7 @@ it in `dirty`, fails WATCH and wakes blocked clients. Lookups never return an ex
 stored packed (see `types.packed`); packing and unpacking do not count as changes.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import chain, compress
 from typing import TYPE_CHECKING, Any
 
@@ -154,6 +154,11 @@ class Database:
     def get_raw(self, key: bytes) -> Value | None:
         """Return the stored value, even if it has expired, without any side effects."""
         return self.slots[key_slot(key)].get(key)
+
+    def list_linked_keys(self, key: bytes) -> Collection[bytes]:
+        """Return the keys that a module's value names. They need not exist."""
+        stored = self.get_raw(key)
+        return stored.value.linked_keys() if isinstance(stored, Box) else ()
 
     def _expire_if_due(self, key: bytes) -> bool:
         keyspace = self.keyspace
@@ -411,7 +416,7 @@ class Database:
 
     # Packing
 
-    def unpack_for_write[Collection](self, key: bytes, value: Value, kind: type[Collection]) -> Collection:
+    def unpack_for_write[Kind](self, key: bytes, value: Value, kind: type[Kind]) -> Kind:
         """Return the mutable form of a looked-up value that is not exactly of class `kind`.
 
         A packed value is replaced by its unpacked form, in O(n).
@@ -421,7 +426,7 @@ class Database:
         """
         if type(value) is not Packed or kind_of(value) is not kind:
             raise WrongTypeError
-        collection: Collection = unpack(value)
+        collection: Kind = unpack(value)
         self.slots[key_slot(key)][key] = collection
         self.unpacked.recent[key] = None
         return collection

@@ -87,7 +87,7 @@ async def test_command_that_the_timer_retries_passes_the_fence_and_sends_nothing
         node.advance(80)
 
     reactor.update_clock = pass_fence
-    reactor.commit_barrier.append(lambda: steps.append("barrier after reply" if client.out else "early barrier"))
+    reactor.before_commit.append(lambda: steps.append("barrier after reply" if client.out else "early barrier"))
     replica = Mock(journal_entry=lambda *entry: reactor.schedule(replica))
     node.server.journal.subscribe(replica)
     with trio.move_on_after(1):

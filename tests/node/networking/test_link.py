@@ -97,7 +97,7 @@ async def test_task_that_is_cancelled_early_never_starts(peer: Peer) -> None:
 async def test_each_step_of_a_task_passes_the_fence_and_the_barrier(peer: Peer, autojump_clock: Any) -> None:
     await settle()
     reactor, calls = peer.reactor, Mock()
-    reactor.update_clock, reactor.commit_barrier = calls.fence, [calls.barrier]
+    reactor.update_clock, reactor.before_commit = calls.fence, [calls.barrier]
 
     async def task() -> None:
         reactor.schedule(calls)

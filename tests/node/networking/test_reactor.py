@@ -263,9 +263,9 @@ def test_primary_with_a_connected_replica_exits_cleanly(processes: Processes) ->
 @pytest.mark.parametrize("is_holding", [False, True])
 def test_output_that_a_hook_schedules_joins_the_running_flush(is_holding: bool) -> None:
     reactor, first, second, barrier = Reactor(Clock()), Mock(), Mock(), Mock()
-    reactor.flush_or_hold = reactor.flush_all if is_holding else None
+    reactor.commit_barrier = reactor.flush_all if is_holding else None
     reactor.before_send.append(lambda: reactor.schedule(second))
-    reactor.commit_barrier.append(barrier)
+    reactor.before_commit.append(barrier)
     with closing(reactor._poller):
         reactor.schedule(first)
     assert (barrier.call_count, first.flush.call_count, second.flush.call_count) == (1, 1, 1)

@@ -30,6 +30,19 @@ def _syncs_alone(settings: Settings) -> bool:
     return settings.persistence == "always" and (settings.topology == "standalone" or not settings.replicas)
 
 
+def _syncs_always(settings: Settings) -> bool:
+    return settings.persistence == "always"
+
+
+def _replicates_in_sync(settings: Settings) -> bool:
+    return settings.is_sync and settings.replicas > 0
+
+
+def _can_have_stale_reads(settings: Settings) -> bool:
+    """Otherwise no successor can commit a write until the old primary has become its replica."""
+    return settings.is_sync and settings.replicas > settings.min_sync_replicas
+
+
 def _has_shards(settings: Settings) -> bool:
     return settings.shards > 1
 
@@ -99,7 +112,7 @@ BUGS = {
         "persistence.aof.writer:AofWriter.poll_sync",
         "= self._sync_target",
         "= self.size, self.offset, len(self._unsynced_blocks)",
-        lambda settings: settings.persistence in ("everysec", "no"),  # Under `always`, no write runs during an fsync.
+        lambda settings: settings.persistence in ("everysec", "no"),  # Under `always`, the next group waits for it.
     ),
     "unsynced-manifest": Bug(
         "persistence.aof.directory:AofFiles.put",
@@ -142,24 +155,46 @@ BUGS = {
     ),
     # The commit barrier
     "reply-before-fsync": Bug(
-        "networking.reactor:Reactor._flush",
-        "self._before_send()",
-        "self.flush_all([*self._pending]); self._before_send()",
-        _syncs_alone,
-        "power-cut",
+        "execution.commit.barrier:CommitBarrier._update_committed_offset", "self.synced()", "committed", _syncs_always
     ),
     "reply-before-replication": Bug(
-        "cluster.held_output:HeldOutput.update_commit",
-        "self._leadership.followers.acknowledged_offset(self._journal.offset)",
+        "execution.commit.barrier:CommitBarrier._update_committed_offset",
+        "self.replicated()",
+        "committed if self.replicated() >= 0 else -1",
+        _replicates_in_sync,
+    ),
+    "fsync-covers-the-next-group": Bug(
+        "persistence.aof.writer:AofWriter.poll_sync",
+        "del self._unsynced_blocks",
+        "self.synced_offset = self._journal.offset; del self._unsynced_blocks",
+        _syncs_always,
+    ),
+    "ack-before-fsync": Bug(
+        "replication.primary_link:PrimaryLink.on_aof_progress",
+        "self._replication.append_only.durable_offset()",
         "self._journal.offset",
-        lambda settings: settings.is_sync and settings.replicas and settings.persistence == "always",
+        lambda settings: _replicates_in_sync(settings) and _syncs_always(settings),
+    ),
+    "read-ignores-its-key": Bug(
+        "execution.commit.last_writes:LastWrites.on_read", "self._offsets[crc32(key) % TABLE_SIZE]", "0", _syncs_always
+    ),
+    "scan-does-not-wait": Bug(
+        "execution.commit.last_writes:LastWrites.on_read", "not command.reads_only_its_keys", "False", _syncs_always
+    ),
+    "old-ack-confirms-the-role": Bug(
+        "cluster.in_sync:InSyncReplicas.is_confirmed_by",
+        "offset > self._primary.sendable_offset",
+        "True",
+        _can_have_stale_reads,
+    ),
+    "read-needs-no-role": Bug(
+        "execution.commit.barrier:CommitBarrier._pass", "now_ms <= confirmed_ms and ", "", _can_have_stale_reads
     ),
     "endless-lease": Bug(
         "gossip.durability.followers:Followers.lease_until_ms",
         "return until_ms",
         "return inf",
-        # Otherwise no successor can commit a write until the old primary has become its replica.
-        lambda settings: settings.is_sync and settings.replicas > settings.min_sync_replicas,
+        _can_have_stale_reads,
     ),
     "reply-despite-disk-error": Bug(
         "persistence.aof.manager:AppendOnlyFile._on_write_error",

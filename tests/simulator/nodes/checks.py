@@ -29,8 +29,8 @@ MANIFEST = "appendonly.aof.manifest"
 EVERYSEC_LAG_S = 2
 _LAST_ANNOTATIONS = re.compile(rb"(#[A-Z-]+(:[^\r]*)?\r\n|\*2\r\n\$6\r\nSELECT\r\n\$1\r\n\d\r\n)+\Z")
 """The header of a file and a new replication ID are no writes, and are synced only with the next one."""
-PIPE_ENDS_MAX = 4
-"""The reactor and the heartbeat each have a pipe."""
+PIPE_ENDS_MAX = 6
+"""The reactor, the heartbeat and the AOF's thread each have a pipe."""
 
 
 def find_unrecovered(world: World) -> str | None:
@@ -270,7 +270,9 @@ def find_leak(world: World) -> str | None:
             "children": [*process.children],
             "a scheduled save": node in world.data_nodes and node.data.persistence.scheduled,
             "threads": [name for name, count in threads.items() if count > 1],
-            "open files": [path for path in files if not path.endswith(".lock") or files.count(path) > 1][1:],
+            "open files": [path for path in files if not path.endswith((".lock", ".synced")) or files.count(path) > 1][
+                1:
+            ],
             "pipes": [type(each).__name__ for each in descriptions if isinstance(each, PipeReader | PipeWriter)][
                 PIPE_ENDS_MAX:
             ],

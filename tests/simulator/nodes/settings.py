@@ -66,8 +66,10 @@ _SENTINEL_TIMING = {
     "min-link-reconnect-period": 1000,
 }
 _SMALL_LIMITS = {
-    "cluster.held_output.CONNECTION_MAX_BYTES": 16,
-    "cluster.held_output.UNCOMMITTED_MAX_BYTES": 128,
+    "execution.commit.barrier.CONNECTION_MAX_BYTES": 16,
+    "execution.commit.barrier.UNCOMMITTED_MAX_BYTES": 128,
+    "execution.commit.last_writes.INDEXED_MAX_BYTES": 512,
+    "replication.primary_link.UNSYNCED_MAX_BYTES": 256,
     "cluster.migration.incoming.READ_BYTES": 100,
     "cluster.migration.migrations.OUTGOING_ACTIVE_MAX": 1,
     "cluster.migration.outgoing.HANDOFF_BACKLOG_BYTES": 200,

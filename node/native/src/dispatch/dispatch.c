@@ -45,16 +45,30 @@ static int append_entries(PyObject *journal, PyObject *client, PyObject *command
     return result;
 }
 
+static int report_read(PyObject *self, PyObject *client, PyObject *command, PyObject *args, long long began_offset) {
+    PyObject *stack[] = {client, command, args, PyLong_FromLongLong(began_offset)};
+    PyObject *hook = FIELD(self, dispatcher, on_uncommitted_read);
+    int result = stack[3] == NULL ? -1 : status_of(PyObject_Vectorcall(hook, stack, 4, NULL));
+    Py_XDECREF(stack[3]);
+    return result;
+}
+
 PyObject *native_call_command(PyObject *client, PyObject *command, PyObject *args, long long *now_ns) {
     PyObject *self = FIELD(client, client, dispatcher);
     PyObject *keyspace = FIELD(self, dispatcher, _keyspace), *journal = FIELD(self, dispatcher, _journal);
     long long dirty = int_of(FIELD(keyspace, keyspace, dirty)), began_ns = *now_ns;
+    long long began_offset = int_of(FIELD(journal, journal, offset));
     PyObject *outer_command = FIELD(client, client, command), *outer_caller = FIELD(self, dispatcher, caller);
     FIELD(client, client, command) = Py_NewRef(command);
     FIELD(self, dispatcher, caller) = Py_NewRef(client);
     PyObject *reply = call_handler(self, client, command, args);
-    if (reply != NULL && int_of(FIELD(keyspace, keyspace, dirty)) != dirty && FIELD(journal, journal, active) == Py_True
-        && FIELD(client, client, silent) == Py_False && append_entries(journal, client, command, args) < 0) {
+    if (reply != NULL && int_of(FIELD(keyspace, keyspace, dirty)) == dirty) {
+        if (int_of(FIELD(journal, journal, offset)) > int_of(FIELD(self, dispatcher, committed_offset))
+            && report_read(self, client, command, args, began_offset) < 0) {
+            Py_CLEAR(reply);
+        }
+    } else if (reply != NULL && FIELD(journal, journal, active) == Py_True && FIELD(client, client, silent) == Py_False
+               && append_entries(journal, client, command, args) < 0) {
         Py_CLEAR(reply);
     }
     store_ref(&FIELD(client, client, propagated), Py_None);

@@ -95,13 +95,13 @@ static int update_clock(PyObject *self);
 
 static int before_send(PyObject *self) {
     if (PyList_GET_SIZE(FIELD(self, reactor, before_send)) == 0
-        && PyList_GET_SIZE(FIELD(self, reactor, commit_barrier)) == 0) {
+        && PyList_GET_SIZE(FIELD(self, reactor, before_commit)) == 0) {
         return 0;
     }
     return status_of(native_call(self, name__before_send, NULL, NULL));
 }
 
-/* Let Python pass the iteration's output to `flush_or_hold`. */
+/* Let Python pass the iteration's output to the commit barrier. */
 static int flush_committed(PyObject *self, const Iteration *iteration) {
     for (size_t i = 0; i < iteration->count; i++) {
         if (PyObject_SetItem(FIELD(self, reactor, _pending), iteration->ready[i], Py_None) < 0) {
@@ -122,10 +122,13 @@ static int flush_iteration(PyObject *self, Iteration *iteration) {
         return -1;
     }
     iteration->is_flushing = true;
-    int result = FIELD(self, reactor, flush_or_hold) != Py_None ? flush_committed(self, iteration)
-        : before_send(self) < 0 || flush_pending(self) < 0 || flush_all(self, iteration->ready, iteration->count) < 0
-        ? -1
-        : flush_pending(self);
+    int result = FIELD(self, reactor, commit_barrier) == Py_None ? before_send(self) : 0;
+    if (result == 0 && FIELD(self, reactor, commit_barrier) != Py_None) { /* a hook may just have set it */
+        result = flush_committed(self, iteration);
+    } else if (result == 0) {
+        bool has_failed = flush_pending(self) < 0 || flush_all(self, iteration->ready, iteration->count) < 0;
+        result = has_failed ? -1 : flush_pending(self);
+    }
     iteration->is_flushing = false;
     return result;
 }

@@ -3,13 +3,10 @@
 import errno
 import os
 import signal
-import socket
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from pathlib import Path
 from random import Random
-from select import select
 from threading import Event
 from typing import Any
 from unittest.mock import Mock
@@ -17,10 +14,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 from pyredis_cluster.client.protocol.resp import encode_command
-from pyredis_cluster.gossip.model.slots import SLOT_COUNT
-from pyredis_cluster.node.execution.connection import Connection
 from pyredis_cluster.node.host.system import HOST
-from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
 from pyredis_cluster.node.persistence.aof import load as aof_load
 from pyredis_cluster.node.persistence.aof import writer as aof_writer
 from pyredis_cluster.node.persistence.aof.blocks import encode_header
@@ -56,8 +50,12 @@ def start(make_node: Any) -> Iterator[Start]:
 
 
 def flush(node: Any) -> None:
-    """Flush the AOF, as the reactor does before it sends replies."""
-    node.server.append_only.flush()
+    """Flush the AOF as the reactor does, until replies could be sent."""
+    file = node.server.append_only
+    file.flush()
+    while node.server.barrier.synced and file._writer.sync_job:
+        file._writer.wait()
+        file.flush()
 
 
 def write(node: Any, *args: object) -> Any:
@@ -592,7 +590,7 @@ def test_bug_in_the_commit_barrier_stops_the_node(
         if is_in_aof:
             patch.setattr(aof_writer.AofWriter, "write", lambda self: 1 / 0)
         else:
-            patch.setattr(node.server.reactor, "commit_barrier", [lambda: 1 / 0])
+            patch.setattr(node.server.reactor, "before_commit", [lambda: 1 / 0])
         node.server.reactor.batch(lambda: node.server.dispatcher.run(writer, [[b"SET", b"a", b"1"]]))
 
 
@@ -707,47 +705,13 @@ def test_waitaof_waits_for_the_fsync(start: Start) -> None:
 
 
 @pytest.mark.parametrize(("policy", "sync"), [("always", flush), ("everysec", rewrite)])
-def test_waitaof_is_unblocked_by_a_synchronous_fsync(start: Start, policy: str, sync: Callable[[Any], None]) -> None:
+def test_waitaof_is_unblocked_by_any_fsync(start: Start, policy: str, sync: Callable[[Any], None]) -> None:
     node = start(appendfsync=policy)
     waiting = node.connect()
     commands = [[b"SET", b"a", b"1"], [b"WAITAOF", b"1", b"0", b"0"]]
     node.server.reactor.batch(lambda: node.server.dispatcher.run(waiting, commands))
     sync(node)
     assert bytes(waiting.out) == b"+OK\r\n*2\r\n:1\r\n:0\r\n"
-
-
-@pytest.mark.parametrize("path", ["reply", "writable", "invalidation"])
-def test_no_output_is_sent_before_the_fsync(start: Start, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
-    server = start(appendfsync="always").server
-    with ExitStack() as stack:
-
-        def connect(*commands: list[bytes]) -> tuple[Connection, socket.socket]:
-            ours, theirs = map(stack.enter_context, socket.socketpair())
-            ours.setblocking(False)
-            connection = server.build_connection(ours)
-            server.accept(connection, b"127.0.0.1:1")
-            stack.callback(connection.close, "end of test")
-            theirs.sendall(b"".join(map(encode_command, commands)))
-            return connection, theirs
-
-        tracking = [b"HELLO", b"3"], [b"CLIENT", b"TRACKING", b"ON"], [b"GET", b"k"]
-        worker, worker_sock = connect(*tracking, [b"BLPOP", b"jobs", b"0"])
-        server.reactor._drain([(worker.fd, READABLE)])
-        worker_sock.recv(4096)
-        producer, _ = connect([b"LPUSH", b"jobs", b"job"])
-        events = [(producer.fd, READABLE)]
-        if path == "writable":
-            events.append((worker.fd, WRITABLE))
-        elif path == "invalidation":
-            server.reactor.before_send.append(lambda: server.tracking.invalidate_slots(range(SLOT_COUNT)))
-        was_readable = []
-        monkeypatch.setattr(
-            HOST, "sync_data", lambda fd: was_readable.append(bool(select([worker_sock], [], [], 0)[0]))
-        )
-        server.reactor._drain(events)
-        monkeypatch.setattr(HOST, "sync_data", os.fsync)  # The last sync comes after the socket is closed.
-        assert was_readable == [False]
-        assert b"job\r\n" in worker_sock.recv(4096)
 
 
 @pytest.mark.parametrize("policy", ["always", "everysec"])

@@ -125,6 +125,16 @@ class Disks:
             text = f"{copy} takes its AOF for synced up to byte {writer.synced_size} and offset {writer.synced_offset}"
             self._world.timeline.fail("unsynced", f"{text}, but its disk has only {len(file.synced)} bytes")
 
+    def check_ack(self, copy: Copy, offset: int) -> None:
+        """Require that "a replica acknowledges only what it has synced", under `appendfsync always`."""
+        aof = copy.data.append_only
+        if copy.data.config.appendfsync == "always" and aof.is_on and not aof.error and aof._writer is not None:
+            file = _find_file(copy, aof._writer)
+            claimed = (each for each in copy.aof_marks if each.file is file and each.offset <= offset)
+            has_all = all(_is_on_disk(each) or copy.promise.after_power_cut.includes(each.version) for each in claimed)
+            if offset > aof._writer.offset or not has_all:
+                self._world.timeline.fail("unsynced", f"{copy} has acknowledged offset {offset} before its fsync")
+
     def check_waitaof(self, copy: Copy, version: Version) -> None:
         """Require the last write of a client to which WAITAOF reports a local fsync."""
         if copy.may_include(version):

@@ -16,6 +16,7 @@ from pyredis_cluster.node.execution.memory.eviction import Eviction
 from pyredis_cluster.node.networking.reactor import Reactor
 from pyredis_cluster.node.persistence.aof.manager import AppendOnlyFile
 from pyredis_cluster.node.persistence.aof.writer import AofWriter
+from pyredis_cluster.node.replication.primary_link import PrimaryLink
 from pyredis_cluster.node.replication.replication import Replication
 from pyredis_cluster.node.storage.journal.journal import Journal
 from pyredis_cluster.node.storage.keyspace.database import Database
@@ -57,6 +58,7 @@ class Probes:
         self._wrap(AofWriter, "write", self._write_aof)
         self._wrap(AofWriter, "sync", self._write_aof)  # The rest of the barrier may add entries to the journal.
         self._wrap(AofWriter, "poll_sync", self._poll_sync)
+        self._wrap(PrimaryLink, "_send_ack", self._send_ack)
         self._wrap(ClusterCore, "tick", self._observe_before)
         self._wrap(ClusterCore, "receive", self._receive)
         self._wrap(Outbox, "_send", self._send)
@@ -109,6 +111,10 @@ class Probes:
         if has_finished := original(writer, *args):
             self._truth.on_fsync_finished(copy, writer)
         return has_finished
+
+    def _send_ack(self, copy: Copy, original: Original, link: PrimaryLink, offset: int) -> None:
+        self._truth.on_ack(copy, offset)
+        original(link, offset)
 
     def _run_atomically(self, copy: Copy, original: Original, *args: Any) -> Any:
         self._truth.observe(copy)

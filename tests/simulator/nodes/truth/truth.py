@@ -109,6 +109,10 @@ class Truth:
             self.observe_data(copy)
             self._disks.observe_aof(copy)
 
+    def on_ack(self, copy: Copy, offset: int) -> None:
+        if copy.is_loaded:
+            self._disks.check_ack(copy, offset)
+
     def on_fsync_finished(self, copy: Copy, writer: AofWriter) -> None:
         self._disks.check_fsync(copy, writer)
 
