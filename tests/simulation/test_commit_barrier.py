@@ -66,7 +66,7 @@ def test_replica_is_ahead_of_its_primary_only_after_a_power_cut(world: World, ha
     primary.call("SET", "acknowledged", 1)
     settle(world)
     normal_s, primary.machine.disk.sync_s = primary.machine.disk.sync_s, 100
-    with begin_write(world, primary, "SET", "first", "v" * 500), begin_write(world, primary, "SET", "second", 1):
+    with begin_write(world, primary, "SET", "first", 1), begin_write(world, primary, "SET", "second", 1):
         assert (replica.call("EXISTS", "first"), replica.call("EXISTS", "second")) == (1, 0)
         primary.machine.cut_power() if has_lost_power else primary.process.terminate(signal.SIGKILL)
     primary.machine.disk.sync_s = normal_s
