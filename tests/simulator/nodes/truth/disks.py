@@ -15,7 +15,8 @@ from .contents import compare, describe_changes
 from .copies import AofMark, Copy, Promise, Reply, Shard
 from .history import ROOT, Candidates, Version
 
-_ANNOTATIONS = re.compile(rb"(#.*\n)*")
+_NO_WRITES = re.compile(rb"(#.*\n|\*2\r\n\$6\r\nSELECT\r\n\$\d+\r\n\d+\r\n)*")
+"""Annotations, and the SELECT with which a replica starts a file."""
 
 
 def _is_last_copy(version: Version, kept: list[Version], elected: list[Version]) -> bool:
@@ -42,7 +43,7 @@ def _find_file(copy: Copy, writer: AofWriter) -> File:
 def _is_on_disk(mark: AofMark) -> bool:
     """Return whether a power cut would leave all commands up to a mark."""
     data, synced = mark.file.data, mark.file.synced
-    has_all = len(synced) >= mark.size or _ANNOTATIONS.fullmatch(data, len(synced), mark.size) is not None
+    has_all = len(synced) >= mark.size or _NO_WRITES.fullmatch(data, len(synced), mark.size) is not None
     return has_all and data.startswith(synced[: mark.size])
 
 
