@@ -45,6 +45,8 @@ _STATUS_COMMANDS = frozenset({
     "cluster|slots", "config|get", "config|set", "hello", "info", "ping", "role", "select",
 })  # fmt: skip
 """The commands that connecting, monitoring and repairing a node need. They neither read nor write keys."""
+_WITHOUT_DATA = frozenset({"asking", "cluster|gateway", "echo", "quit", "readonly", "readwrite", "time"})
+"""Further commands whose replies show no data."""
 
 WRITING_KEY_FLAGS = frozenset({"insert", "update", "delete"})
 """The flags of a key specification that require the ACL permission to write."""
@@ -257,9 +259,7 @@ class Command:
         self.writes_keys = self.is_write or not key_flags.isdisjoint(WRITING_KEY_FLAGS)
         self.reads_keys = "readonly" in self.flags and self.group != "scripting"
         has_other_keys = self.calls_commands or self.is_cluster_wide or self.name in ("sort", "sort_ro")
-        uses_no_keys = (
-            self.group in ("connection", "transactions") and self.name != "reset"
-        )  # RESET ends subscriptions.
+        uses_no_keys = self.group == "transactions" or self.name in _WITHOUT_DATA or self.name.startswith("client|")
         self.reads_only_its_keys = uses_no_keys or (self.has_keys and not has_other_keys)
         self.can_see_linked_keys = bool(self.module) or self.group in ("generic", "server")
         self.args_min = abs(self.arity)

@@ -281,7 +281,9 @@ class Server(KeyspaceHooks, ABC):
             return
         oldest_ms = self.clock.monotonic_ms - timeout_ms
         for client in [*self.clients.values()]:
-            if client.last_interaction_ms < oldest_ms and client.connection and not self._may_be_silent(client):
+            if client.connection and (client.connection.held_bytes or client.connection.is_throttled):
+                client.last_interaction_ms = self.clock.monotonic_ms  # It is waiting for a commit.
+            elif client.last_interaction_ms < oldest_ms and client.connection and not self._may_be_silent(client):
                 client.connection.close("idle timeout")
 
     def _may_be_silent(self, client: Client) -> bool:

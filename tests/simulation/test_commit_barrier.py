@@ -2,8 +2,10 @@
 
 import signal
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
+from pyredis_cluster.errors import NodeUnreachable
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from tests.simulator.nodes.script import read_set_aside, run_inside, settle, wait_for
@@ -91,3 +93,40 @@ def test_primary_with_a_hung_disk_is_replaced(world: World, is_sync: bool) -> No
         assert primary.call("PING") == b"PONG"
         world.scheduler.sleep(20)
         wait_for(world, lambda: any(node.core.myself.is_primary for node in replicas))
+
+
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_full_sync_discards_the_replies_to_the_writes_that_it_has_replaced(world: World) -> None:
+    other, node = world.data_nodes
+    node.call("REPLICAOF", "NO", "ONE")
+    node.machine.disk.sync_s, normal_s = 0.5, node.machine.disk.sync_s
+    with begin_write(world, node, "SET", "a", 1) as writer:
+        node.machine.disk.sync_s = normal_s
+        with begin_write(world, node, "REPLICAOF", other.address.host, other.address.port):
+            wait_for(world, lambda: node.data.replication.link_up)
+        other.call("SET", "b", bytes(500))
+        with pytest.raises(NodeUnreachable, match=r"closed|reset"):
+            writer.finish()
+
+
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_migrate_sends_only_synced_values(world: World) -> None:
+    source, target = world.data_nodes
+    target.call("REPLICAOF", "NO", "ONE")
+    source.machine.disk.sync_s = 0.5
+    migrate = "MIGRATE", target.address.host, target.address.port, "a", 0, 1000, "COPY"
+    with begin_write(world, source, "SET", "a", 1), begin_write(world, source, *migrate):
+        wait_for(world, lambda: target.call("GET", "a"))
+        assert source.data.append_only.synced_offset == source.data.journal.offset
+
+
+@simulated(topology="cluster", shards=2, replicas=1, is_sync=True, persistence="always")
+def test_new_client_of_a_gateway_reads_beside_an_uncommitted_write(world: World) -> None:
+    settle(world)
+    owner = next(node for node in world.list_primaries() if node.data.cluster.owns_all([0]))
+    owner.machine.disk.sync_s, began_s = 0.5, world.scheduler.now_s
+    gateway = replace(owner.address, port=owner.data.config.gateway_port)
+    with begin_write(world, owner, "SET", "{b}written", 1), closing(world.access.connect(gateway)) as reader:
+        assert (reader.call("PING"), reader.call("GET", "{b}other")) == (b"PONG", None)
+        assert world.scheduler.now_s - began_s < 0.05
+        assert reader.call("GET", "{b}written") == b"1"

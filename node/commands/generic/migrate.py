@@ -110,6 +110,9 @@ def migrate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
             found.append((name, dump_value(value)))
     if not found:
         return simple(b"NOKEY")
+    aof = server.append_only
+    if aof.durable_offset() != client.context.journal.offset and not aof.sync() and aof.rejection is not None:
+        raise aof.rejection  # The target would show a value that a power cut can undo here.
     names, payload = _encode(client, request, found)
     is_moving_slot = client.config.cluster_enabled and not request.copy
     append_copies = server.migrations.moved_keys.open(database.slot_of(names[0])) if is_moving_slot else None

@@ -12,7 +12,7 @@ from ..context import NodeContext
 
 TABLE_SIZE: Final = 1 << 14
 """Keys with the same hash share an entry, so a read may wait for a write to another key."""
-INDEXED_MAX_BYTES: Final = 1 << 20
+INDEXED_MAX_BYTES: Final = 8 << 20
 """A longer stretch of the journal counts as a write to every key, because parsing it would stall the node."""
 
 _CHANGES_NO_KEY: Final = frozenset({b"PING", b"REPLCONF", b"SELECT", b"MULTI", b"EXEC", b"PUBLISH", b"SPUBLISH"})
@@ -37,16 +37,17 @@ class LastWrites:
 
     def on_read(self, client: Client, command: Command, args: list[bytes], began_offset: int) -> None:
         """Raise `Client.revealed_offset` for a command that has changed nothing, and has begun at `began_offset`."""
+        if command.check_mask & CHECK_STATUS:
+            return
         offset, committed = self._journal.offset, self.committed_offset
         origin = client if client.connection is not None else client.origin
         # A read appends to the journal when it deletes an expired key.
         if not command.reads_only_its_keys or began_offset != offset or origin.waiting_offset > committed:
-            if not command.check_mask & CHECK_STATUS:
-                origin.revealed_offset = max(origin.revealed_offset, offset)
+            origin.revealed_offset = max(origin.revealed_offset, offset)
             return
         if self._indexed_offset != offset:
             self._index_journal()
-        is_revealing = self._keyless_offset > committed
+        is_revealing = self._keyless_offset > committed and command.has_keys
         for position in (command.single_key,) if command.single_key else command.key_positions(args):
             key = args[position]
             if self._offsets[crc32(key) % TABLE_SIZE] > committed or (

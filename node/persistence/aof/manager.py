@@ -475,8 +475,6 @@ class AppendOnlyFile:
     def discard(self) -> None:
         """Close the file without writing pending data, and clear any write error."""
         if self._writer is not None:
-            if self.durable_offset() != self._journal.offset:
-                self.barrier.discard("the AOF is being replaced")
             self._writer.close()
             self._synced_sizes.close()
             self._writer = None
@@ -487,6 +485,8 @@ class AppendOnlyFile:
 
     def data_replaced(self) -> None:
         """Rebuild the AOF, as after a full sync. The files lack the dataset until the rewrite finishes."""
+        if self._awaited is not None:
+            self.barrier.discard("the data is being replaced")  # Their writes may be gone, and their offsets too.
         if self._config.appendonly:
             self.rewriting.abandon()
             self.discard()
@@ -542,6 +542,7 @@ class AppendOnlyFile:
         """Retry failed or postponed writes, run the `everysec` fsync and start any rewrite that is due."""
         writer = self._awaited
         if writer is not None and writer.sync_job and HOST.monotonic_ns() - writer.sync_began_ns > HUNG_NS:
+            log.warning("An fsync of the AOF has not ended for 15 s. This node answers nothing until the disk does.")
             writer.wait()
         self.reactor.batch(lambda: self.flush(force=self.error is not None))
         self._write_history()

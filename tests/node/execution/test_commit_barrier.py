@@ -2,8 +2,8 @@
 
 import os
 import socket
-import time
 from contextlib import ExitStack, suppress
+from math import inf
 from random import Random
 from threading import Semaphore
 
@@ -15,6 +15,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 from pyredis_cluster.node.execution.commit import barrier, last_writes
 from pyredis_cluster.node.host.system import HOST
 from pyredis_cluster.node.networking.reactor import READABLE, WRITABLE
+from pyredis_cluster.node.persistence.aof import group_delay
 
 
 class Session:
@@ -82,8 +83,9 @@ class SlowDisk:
 
 @pytest.fixture
 def disk(make_node, monkeypatch):
+    monkeypatch.setattr(group_delay, "SLOW_FSYNC_NS", inf)  # Its timer runs in real time.
     with ExitStack() as stack:
-        slow = SlowDisk(make_node(appendonly="yes", appendfsync="always", enable_debug_command="yes"), stack)
+        slow = SlowDisk(make_node(appendonly="yes", appendfsync="always"), stack)
         monkeypatch.setattr(HOST, "sync_data", slow.sync)
         yield slow
 
@@ -111,6 +113,7 @@ GET_KEY = "EVAL return(redis.call('get',KEYS[1])) 1"
         ("SET a 2", "SETNX a 3", True),
         ("SET a 2", "SETNX b 3", False),
         ("SET a 2", "PING; INFO; ECHO a", False),
+        ("FLUSHDB", "PING; INFO; ECHO a", False),
         ("SET a 2", "SCAN 0", True),
         ("SET a 2", "DBSIZE", True),
         ("SET a 2", "SORT list BY nosort GET *", True),
@@ -153,9 +156,8 @@ def test_read_waits_only_if_it_could_reveal_the_write(disk, write, read, waits):
 
 @pytest.mark.parametrize("read", ["GET a", f"{GET_KEY} a", "MULTI; GET a; EXEC"])
 def test_read_that_expires_a_key_waits_for_the_deletion(disk, read):
-    disk.server.clock.update()
-    disk.commit("SET a 1 PX 20")
-    time.sleep(0.03)
+    disk.commit("SET a 1")
+    disk.server.keyspace.databases[0].set_expiry(b"a", 1)
     first, second = disk.connect(), disk.connect()
     assert first.send(*read.split("; ")) == second.send("GET a") == []
     disk.end_fsync()
@@ -220,6 +222,17 @@ def test_held_replies_are_discarded_if_the_fsync_fails(disk, monkeypatch):
     assert writer.receive() == reader.receive() == []
     assert str(*other.send("GET a")).startswith("MISCONF")
     monkeypatch.setattr(HOST, "sync_data", os.fsync)
+
+
+def test_client_that_waits_for_the_disk_is_not_idle(disk):
+    disk.server.config.timeout = 1
+    disk.server.clock.update()
+    waiting, idle = disk.connect(), disk.connect()
+    waiting.send("SET a 1")
+    for _ in range(5):
+        disk.server.clock.monotonic_ms += 500
+        disk.server._check_clients()
+    assert (waiting.connection.closed, idle.connection.closed) == (False, True)
 
 
 @pytest.mark.parametrize("seed", range(5))
