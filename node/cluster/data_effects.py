@@ -102,8 +102,6 @@ class DataEffects:
         self._timeline.on_promotion()
 
     def _become_replica(self, effect: effects.BecomeReplica) -> None:
-        if not self.context.state.is_replica:  # After a planned failover, nothing is held.
-            self.durability.barrier.discard("this node has been replaced")
         self.replication.follow(effect.host, effect.port, effect.node_id)
         self.migrations.abort_for_role_change("this node is a replica now")
         self.router.refresh()

@@ -356,7 +356,7 @@ class PrimarySide:
         offset: int,
         synced_offset: int = -1,
         *,
-        may_commit: bool = True,
+        is_volatile: bool = False,
         is_saving: bool | None = None,
         has_new_save: bool = False,
     ) -> None:
@@ -364,11 +364,11 @@ class PrimarySide:
         link = self.links.get(client)
         if link is not None:
             link.has_acknowledged = True
-            link.is_saving = is_saving
+            link.is_saving, link.is_volatile = is_saving, is_volatile
             self.replica_saves += has_new_save
             link.synced_offset = max(link.synced_offset, synced_offset)
             link.acknowledge(offset, self._clock.monotonic_ms)
-            if self._replication.hooks.shard and link.node_id and may_commit:
+            if self._replication.hooks.shard and link.node_id and not is_volatile:
                 self._replication.hooks.shard.on_ack(link.node_id, link.incarnation, offset)
             if self.backlog is not None:
                 link.push(self.backlog, self.sendable_offset)

@@ -47,7 +47,7 @@ VALKEY_VERSION = b"9.0.0"
 """The version announced to Valkey, which sends hash field TTLs only to replicas from 9.0."""
 
 VOLATILE = b"VOLATILE"
-"""Marks an ACK for data that `appendfsync always` should have put on disk, but could not. It commits nothing."""
+"""Marks an ACK for data that the AOF should have, but lacks. It commits nothing, and allows no FAILOVER."""
 SAVING = b"SAVING"
 """In the ACK of a cluster replica with snapshots and no AOF: 1 while a snapshot is due or running, otherwise 0."""
 NEW_SAVE = b"NEWSAVE"
@@ -151,7 +151,8 @@ class PrimaryLink(Owner):
         self._last_ack_ms = self._acknowledged_offset = 0
         self._owed_offset = 0
         """The primary is waiting for an ACK of this offset."""
-        self._has_reported_saving = False
+        self._has_reported_wait = False
+        """Whether the last ACK has reported a pending snapshot or an incomplete AOF, whose end the primary awaits."""
         self._reported_saves = replication.persistence.saves
         self.conflict: Conflict | None = None
         """Set if the last attempt to sync has ended because this replica has later data."""
@@ -527,7 +528,8 @@ class PrimaryLink(Owner):
     def _send_ack(self, offset: int) -> None:
         self._last_ack_ms, self._acknowledged_offset = self._clock.monotonic_ms, offset
         append_only = self._replication.append_only
-        if self._context.state.is_synchronous and append_only.is_failing_to_sync:
+        is_incomplete = append_only.error is not None or append_only.is_waiting
+        if append_only.is_failing_to_sync if self._context.state.is_synchronous else is_incomplete and not self._shard:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []
@@ -536,7 +538,10 @@ class PrimaryLink(Owner):
             more = [SAVING, b"%d" % persistence.is_save_pending]
             if persistence.saves != self._reported_saves:
                 more += [NEW_SAVE, b"1"]
-        self._has_reported_saving, self._reported_saves = more[:2] == [SAVING, b"1"], persistence.saves
+        self._has_reported_wait, self._reported_saves = (
+            more[:2] in ([SAVING, b"1"], [VOLATILE, b"1"]),
+            persistence.saves,
+        )
         self._send([b"REPLCONF", b"ACK", b"%d" % offset, *more])
 
     # Disconnection and timers
@@ -620,8 +625,8 @@ class PrimaryLink(Owner):
                 self._set_reading(True)
         else:
             connection.expire(self._config.repl_timeout * 1000)
-            is_saving = self._has_reported_saving or self._replication.persistence.saves != self._reported_saves
-            if self.streaming and (is_saving or now_ms - self._last_ack_ms >= ACK_INTERVAL_MS):
+            has_news = self._has_reported_wait or self._replication.persistence.saves != self._reported_saves
+            if self.streaming and (has_news or now_ms - self._last_ack_ms >= ACK_INTERVAL_MS):
                 self.acknowledge()
             elif self.state is LinkState.TRANSFER and now_ms - self._last_ack_ms >= ACK_INTERVAL_MS:
                 self._last_ack_ms = now_ms

@@ -85,6 +85,8 @@ class ReplicaLink:
         self.ack_offset = 0
         self.synced_offset = -1
         """The offset that its AOF has fsynced, or -1 without a complete AOF."""
+        self.is_volatile = False
+        """Whether it has reported that a restart would not load what it acknowledges."""
         self.is_saving: bool | None = None
         """Whether it has a snapshot to finish, or None if it has reported neither snapshots nor an AOF."""
         self.ack_time_ms = 0

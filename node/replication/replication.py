@@ -14,6 +14,7 @@ from ..execution.admission import Admission
 from ..execution.blocking import Blocking
 from ..execution.client import CLIENT_PRIMARY, Client
 from ..execution.command import CHECK_ANY, CHECK_NOT_STALE, CHECK_WRITE, Command
+from ..execution.commit.barrier import CommitBarrier
 from ..execution.context import NodeContext
 from ..execution.output_limits import OutputLimits
 from ..execution.pubsub.channels import PubSub
@@ -42,7 +43,7 @@ from .local_expiry import expire_local_keys
 from .primary import PrimarySide
 from .primary_link import LinkState, PrimaryLink
 from .restart_guard import MONITORED_AUX, RestartGuard, uses_data
-from .role_swap import RoleSwap
+from .role_swap import RoleSwap, SwapState
 from .transfer import Transfer
 
 log = logging.getLogger("pyredis")
@@ -112,6 +113,7 @@ class Replication:
     context: NodeContext
     blocking: Blocking
     reactor: Reactor
+    barrier: CommitBarrier
     connector: Connector
     clients: dict[int, Client]
     stats: Stats
@@ -256,6 +258,8 @@ class Replication:
                 down_since_ms = self.link.down_since_ms  # A new address does not make the data any fresher.
             self.link.close()
         else:
+            # A primary's held replies end with its role, because its successor may lack their writes.
+            self.barrier.discard("this node has been replaced")  # A planned failover waits until there are none.
             # The router hands a gateway's blocked commands back, so that they continue on the new primary.
             self.blocking.abort_all(_DEMOTED, keep=lambda client: client.backend is not None)
         self._journal.set_frozen(True)
@@ -504,6 +508,8 @@ class Replication:
         """Pass on what the AOF has written to the replicas, and acknowledge what it has synced."""
         if self.link is not None:
             self.link.on_aof_progress()
+        elif self.role_swap.state is SwapState.WAITING:
+            self.reactor.continue_later(self.role_swap)  # By then, the barrier has released the replies.
         self.reactor.schedule(self.primary)
 
     def forget(self, client: Client) -> None:

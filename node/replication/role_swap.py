@@ -79,6 +79,9 @@ class RoleSwap:
                 raise CommandError("FAILOVER target HOST and PORT is not a replica.")
             if not link.in_sync:
                 raise CommandError("FAILOVER target replica is not online.")
+        links = self._replication.primary.links.values() if target is None else filter(None, [self._find(target)])
+        if not force and all(each.is_volatile for each in links):
+            raise CommandError("FAILOVER target replica has no complete AOF yet, or cannot write it. See its INFO.")
         log.info("FAILOVER requested to %s.", _name(target))
         self.state = _TRANSITIONS.move(self.state, SwapState.WAITING)
         self._target = target
@@ -107,13 +110,19 @@ class RoleSwap:
                 self.abort("Replica never caught up before timeout")
             return
         replication = self._replication
+        if replication.barrier.is_holding:
+            return
         links = replication.primary.links.values() if self._target is None else [self._find(self._target)]
         for link in links:
-            if link is not None and link.in_sync and link.listening_port and link.ack_offset == replication.offset:
+            is_fit = link is not None and link.in_sync and link.listening_port and not link.is_volatile
+            if link is not None and is_fit and link.ack_offset == replication.offset:
                 target = self._target or link.address
                 log.info("Failover target %s is synced, failing over.", _name(target))
                 self._hand_off(target)
                 return
+
+    def on_time_slice(self) -> None:
+        self.check()
 
     def _hand_off(self, target: tuple[str, int]) -> None:
         self.state = _TRANSITIONS.move(self.state, SwapState.IN_PROGRESS)

@@ -173,6 +173,7 @@ class DataNode(Server):
             context,
             self.blocking,
             reactor,
+            self.barrier,
             self.connector,
             self.clients,
             self.stats,

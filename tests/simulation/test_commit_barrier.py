@@ -1,11 +1,11 @@
 """The commit barrier between nodes: what waits for a replica or a slow disk, and what a restart then finds."""
 
 import signal
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import replace
 
 import pytest
-from pyredis_cluster.errors import NodeUnreachable
+from pyredis_cluster.errors import NodeRefused, NodeUnreachable
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from tests.simulator.nodes.script import read_set_aside, run_inside, settle, wait_for
@@ -130,3 +130,41 @@ def test_new_client_of_a_gateway_reads_beside_an_uncommitted_write(world: World)
         assert (reader.call("PING"), reader.call("GET", "{b}other")) == (b"PONG", None)
         assert world.scheduler.now_s - began_s < 0.05
         assert reader.call("GET", "{b}written") == b"1"
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+@simulated(topology="standalone", replicas=1, persistence="always", directives={"repl-diskless-sync-delay": 2})
+def test_failover_answers_the_held_writes_only_if_the_successor_has_them(world: World, is_forced: bool) -> None:
+    primary, replica = world.data_nodes
+    settle(world)
+    primary.machine.disk.sync_s, address = 0.6, replica.address
+    force = ("TO", address.host, address.port, "FORCE", "TIMEOUT", 1) if is_forced else ()
+    with (
+        begin_write(world, primary, "SET", "first", 1),
+        begin_write(world, primary, "SET", "second", 1) as writer,
+        begin_write(world, primary, "FAILOVER", *force),
+    ):
+        wait_for(world, lambda: not replica.data.state.is_replica)
+        assert replica.call("EXISTS", "second") == (not is_forced)
+        with pytest.raises(NodeUnreachable) if is_forced else nullcontext():
+            assert writer.finish() == [b"OK"]
+
+
+@pytest.mark.parametrize("policy", ["always", "everysec"])
+@simulated(topology="standalone", replicas=1, persistence="always")
+def test_failover_rejects_a_replica_until_its_aof_is_complete(world: World, policy: str) -> None:
+    primary, replica = world.data_nodes
+    replica.call("CONFIG", "SET", "appendfsync", policy)
+    replica.machine.can_fork = False
+    primary.call("DEBUG", "CHANGE-REPL-ID")
+    primary.call("CLIENT", "KILL", "TYPE", "replica")
+    primary.call("SET", "a", 1)
+    wait_for(world, lambda: replica.data.append_only.is_waiting and replica.data.replication.link_up)
+    world.scheduler.sleep(0.01)
+    with pytest.raises(NodeRefused, match="no complete AOF"):
+        primary.call("FAILOVER")
+    replica.machine.can_fork = True
+    wait_for(world, lambda: replica.data.append_only.is_on)
+    world.scheduler.sleep(0.2)
+    primary.call("FAILOVER")
+    wait_for(world, lambda: not replica.data.state.is_replica)

@@ -298,7 +298,7 @@ def _acknowledge(server: DataNode, client: Client, args: Sequence[bytes]) -> byt
         offsets = int(offset[:ACK_DIGITS_MAX]), int(synced[:ACK_DIGITS_MAX])
         is_saving = more[:2] == [SAVING, b"1"] if more else None
         server.replication.primary.acknowledge(
-            client, *offsets, may_commit=VOLATILE not in more, is_saving=is_saving, has_new_save=NEW_SAVE in more
+            client, *offsets, is_volatile=VOLATILE in more, is_saving=is_saving, has_new_save=NEW_SAVE in more
         )
         server.blocking.check_conditions()
         server.on_replica_ack()
