@@ -19,7 +19,8 @@ class Wire:
         self.closed = ""
         self.kind = "normal"
         self.over_soft_since_ms = 0
-        self.writing = False
+        self.writing = self.is_throttled = False
+        self.held_bytes = 0
         self.queued = ()
         self.fd = -1
         self.client = server.create_client()

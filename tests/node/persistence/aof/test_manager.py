@@ -53,7 +53,7 @@ def flush(node: Any) -> None:
     """Flush the AOF as the reactor does, until replies could be sent."""
     file = node.server.append_only
     file.flush()
-    while node.server.barrier.synced and file._writer.sync_job:
+    while file.durable_offset() != node.server.journal.offset:
         file._writer.wait()
         file.flush()
 
