@@ -137,7 +137,7 @@ class Dispatcher:
         self.slow_ns = self.reply_max_bytes = UNLIMITED
         """Latency and reply-size thresholds for the command logs."""
         self.committed_offset = UNLIMITED
-        self.on_uncommitted_read: Callable[[Client, Command, list[bytes], int], None] = lambda *_: None
+        self.on_uncommitted_read: Callable[[Client, Command, list[bytes], int], None] | None = None
         """Follows each command that changes nothing while the journal is beyond `committed_offset`."""
         self.observers: tuple[Observer, ...] = ()
         limiters.add(self)
@@ -204,6 +204,7 @@ class Dispatcher:
         entries, client.propagated = client.propagated, None
         if keyspace.dirty == dirty:
             if journal.offset > self.committed_offset:
+                assert self.on_uncommitted_read is not None
                 self.on_uncommitted_read(client, command, args, began_offset)
         elif journal.active and not client.silent:
             if entries is not None:
