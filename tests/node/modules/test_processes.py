@@ -223,7 +223,7 @@ def older_version(tmp_path: Path) -> str:
 
 @pytest.mark.allow_internal_errors("not in range")
 @pytest.mark.parametrize(
-    ("command", "reason"), [("TALLY.ADD", "invalid Tally value"), ("TALLY.ADD-IN-PLACE", "version of the module")]
+    ("command", "reason"), [("TALLY.ADD", "invalid Tally value"), ("TALLY.ADD-IN-PLACE", "load that version")]
 )
 def test_older_version_does_not_skip_a_write_in_the_aof(
     processes: Processes, older_version: str, command: str, reason: str
