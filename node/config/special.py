@@ -146,7 +146,7 @@ class OomScoreValues(Directive):
 class NotifyEvents(Directive):
     """`notify-keyspace-events KEA`, normalized so that A stands for all classes but n, o, c and m.
 
-    As in Redis, CONFIG GET omits n, o and c when A is set.
+    Redis omits n, o and c from CONFIG GET when A is set. Copying that value to another node would lose those events.
     """
 
     def parse(self, args: Sequence[str], current: Any) -> str:
@@ -158,9 +158,6 @@ class NotifyEvents(Directive):
         if "A" in classes or set(NOTIFY_ALL) <= classes:
             classes = classes.difference(NOTIFY_ALL) | {"A"}
         return "".join(letter for letter in _NOTIFY_CLASSES if letter in classes)
-
-    def text(self, value: Any) -> str:
-        return re.sub("A[noc]+", "A", value)
 
     def file_text(self, value: Any) -> str:
         return quote_text(value)

@@ -155,6 +155,13 @@ def test_broadcast_tracking_names_only_keys_that_the_user_may_read(gateway: Depl
     assert client.read() == ["invalidate", None]
 
 
+def test_event_classes_that_a_does_not_cover_reach_all_nodes(gateway: Deployment) -> None:
+    admin = gateway.connect("CONFIG SET notify-keyspace-events EAn")
+    subscriber = gateway.connect("SUBSCRIBE __keyevent@0__:new")
+    admin.pipeline("SET {a}fresh 1", "SET {b}fresh 1")
+    assert {subscriber.read()[2] for _ in range(2)} == {"{a}fresh", "{b}fresh"}
+
+
 def test_gateway_hides_the_names_and_cached_values_of_unreadable_keys(gateway: Deployment) -> None:
     admin = gateway.connect("CONFIG SET notify-keyspace-events EA", "ACL SETUSER bob on >pw ~{?}shop &* +@all")
     client = gateway.connect("HELLO 3 AUTH bob pw", "CLIENT TRACKING ON")
