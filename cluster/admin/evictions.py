@@ -15,8 +15,9 @@ from ..errors import ClusterUnready, NodeRefused, NodeUnreachable, OperatorError
 from .catalog import read_catalog
 from .connections import AdminConnection
 from .losses import Loss, Risk
-from .persistence import PERSISTENCE_SETTINGS, find_saving_source, list_copy_losses, list_persistence_losses
+from .persistence import find_saving_source, list_copy_losses, list_persistence_losses
 from .settings import predict_settings
+from .survival import PERSISTENCE_SETTINGS
 from .topology import Member, Topology, parse_info
 from .waiting import wait_for
 

@@ -11,10 +11,8 @@ from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .plan import Address
 from .settings import predict_settings, read_settings
-from .survival import survives_stop
+from .survival import EVENTS, PERSISTENCE_SETTINGS, predict_losses, survives_stop
 from .topology import Member, Topology
-
-PERSISTENCE_SETTINGS = ("appendonly", "save", "shutdown-on-sigterm")
 
 
 class _Saving(IntEnum):
@@ -26,7 +24,7 @@ class _Saving(IntEnum):
 
 
 def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) -> Iterator[Loss]:
-    """Yield a loss if new settings would stop a node from saving its keys."""
+    """Yield a loss if new settings would stop a node from saving its keys or, in sync mode, make it save them later."""
     old = _read_persistence(member)
     new = predict_settings(member, old, settings)
     if not is_persistent(new) and any(new[name] != old[name] for name in ("appendonly", "save")):
@@ -35,8 +33,10 @@ def list_persistence_losses(member: Member, settings: Mapping[str, str | None]) 
     elif survives_stop(old) and not survives_stop(new):
         problem = f"{member.address} would not save its keys when it is stopped or restarted"
         yield Loss(Risk.DATA, problem, "Keep `shutdown-on-sigterm` from skipping the snapshot")
-    elif member.is_sync and (old["appendonly"], new["appendonly"]) == ("yes", "no"):
-        yield unsafe_in_sync_mode(f"{member.address} would stop writing its AOF")
+    elif member.is_sync:
+        events = zip(EVENTS, predict_losses(old), predict_losses(new), strict=True)
+        if worse := [event for event, before, after in events if after.rank > before.rank]:
+            yield unsafe_in_sync_mode(f"{member.address} would keep fewer writes when {worse[0]}")
 
 
 def find_saving_source(members: Iterable[Member]) -> Member | None:

@@ -1,4 +1,4 @@
-"""What a cluster's persistence settings survive: the Persistence table of docs/guides/consistency.md, for `create`."""
+"""What a cluster's persistence settings survive: the Persistence table of docs/guides/consistency.md."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import closing
@@ -8,7 +8,7 @@ from .settings import read_settings
 from .topology import Member
 
 EVENTS = ("all nodes are stopped", "all nodes are killed", "all nodes lose power")
-_DIRECTIVES = ("save", "appendonly", "appendfsync", "no-appendfsync-on-rewrite", "shutdown-on-sigterm")
+PERSISTENCE_SETTINGS = ("save", "appendonly", "appendfsync", "no-appendfsync-on-rewrite", "shutdown-on-sigterm")
 
 
 class Loss(Enum):
@@ -20,6 +20,10 @@ class Loss(Enum):
     PAGE_CACHE = "those that the kernel had not yet written to disk"
     SINCE_SNAPSHOT = "those since the last snapshot"
     ALL = "all, unless you have saved a snapshot"
+
+    @property
+    def rank(self) -> int:
+        return list(Loss).index(self)
 
 
 def survives_stop(settings: Mapping[str, str]) -> bool:
@@ -53,6 +57,9 @@ def read_losses(members: Sequence[Member]) -> dict[str, str]:
         if not member.myself.is_witness:
             with closing(member.connection):
                 # Redis 6 takes only one pattern, and lacks `shutdown-on-sigterm`.
-                settings = {name: read_settings(member.connection, [name]).get(name, "") for name in _DIRECTIVES}
+                settings = {
+                    name: read_settings(member.connection, [name]).get(name, "") for name in PERSISTENCE_SETTINGS
+                }
             by_node.append(predict_losses(settings))
-    return {event: max(losses, key=list(Loss).index).value for event, *losses in zip(EVENTS, *by_node, strict=True)}
+    by_event = zip(EVENTS, *by_node, strict=True)
+    return {event: max(losses, key=lambda loss: loss.rank).value for event, *losses in by_event}

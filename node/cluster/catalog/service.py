@@ -37,6 +37,11 @@ SUMMARY_MAX: Final = 256
 RETRY_MIN_MS: Final = 100
 RETRY_MAX_MS: Final = 10_000
 """The delays before a failed setting is applied again. An attempt can write to the log, create files or fork."""
+_GUARDED_SETTINGS: Final = (
+    *("maxmemory", "maxmemory-policy", "repl-backlog-size"),
+    *("appendonly", "appendfsync", "no-appendfsync-on-rewrite", "save", "shutdown-on-sigterm"),
+)
+"""INFO has this node's own value for each of these, so that the tools can tell whether unsetting it risks data."""
 
 Outcome = Callable[[], Awaitable[int | CommandError]]
 """The function with which a reactor task waits for the version that a change has made, or for its error."""
@@ -272,7 +277,7 @@ class CatalogService:
             "cluster_name": as_text(name.value) if name else "",
             "cluster_backup_max_age_seconds": context.config.cluster_backup_max_age,
         }
-        for setting in ("maxmemory", "maxmemory-policy", "repl-backlog-size", "appendonly", "save"):
+        for setting in _GUARDED_SETTINGS:
             fields[f"cluster_unset_{setting.replace('-', '_')}"] = self._settings.own_text(setting)
         if entry := self.catalog.entries.get((BACKUP,)):
             fields["cluster_last_backup_age_seconds"] = max(0, context.clock.real_unix_ms // 1000 - int(entry.value))

@@ -270,3 +270,13 @@ def test_turning_persistence_off_needs_a_flag(options: tuple[str, ...]) -> None:
         assert "stop saving" in fail("config", "unset", "appendonly")
     succeed("config", "set", "save", "")
     succeed("config", "set", "appendonly", "no", "--allow-data-loss")
+
+
+def test_sync_mode_syncs_less_often_only_with_the_flag() -> None:
+    create("--nodes", 1, "--durability", "sync")
+    succeed("call", "set", "key", 1)
+    assert "when all nodes are killed" in one_line(fail("config", "set", "appendfsync", "everysec"))
+    for change in (("appendfsync", "no"), ("no-appendfsync-on-rewrite", "yes")):
+        assert "when all nodes lose power" in one_line(fail("config", "set", *change))
+    succeed("config", "set", "appendfsync", "everysec", "--allow-data-loss")
+    succeed("config", "set", "appendfsync", "always")
