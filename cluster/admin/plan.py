@@ -80,6 +80,11 @@ def choose_replicas(given: int | None, data_nodes: int) -> int:
     return 0 if data_nodes in (1, 3) else 1
 
 
+def lacks_spare_voter(voters: int, replicas: int) -> bool:
+    """Return whether a cluster has replicas, but the loss of one node leaves no majority to promote or drop one."""
+    return replicas > 0 and voters < 3
+
+
 def plan_layout(nodes: Sequence[Address], replicas: int) -> list[ShardLayout]:
     """Lay out a new cluster on one host. The primaries come first, and leftover nodes become additional replicas.
 

@@ -8,7 +8,7 @@ from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access, AdminConnection, in_parallel
 from ..admin.durability import MIN_REPLICAS, Durability, sync_settings
-from ..admin.plan import Address, ShardLayout, choose_replicas, plan_layout
+from ..admin.plan import Address, ShardLayout, choose_replicas, lacks_spare_voter, plan_layout
 from ..admin.settings import read_settings
 from ..admin.topology import Member, Topology, read_member
 from ..admin.waiting import describe_unjoined, describe_unready, wait_until_members
@@ -64,6 +64,11 @@ def create_cluster(
             spec = replace(spec, durability="sync", entries=_choose_sync_settings(data_nodes, replicas))
         if _is_formed(members, spec):
             return CreateResult(None, wait_until_members(connections, describe_unready))
+        if lacks_spare_voter(len(members), replicas) and (spec.durability or any(each.is_sync for each in members)):
+            raise PlanError(
+                "in sync mode, two nodes stop serving when either fails: one survivor is not a majority. Nothing was "
+                "changed. Add the address of a third node, which may have `cluster-witness yes`, or use async mode."
+            )
         if replicas:
             _require_node_login(data_nodes[0])  # Its catalog may configure the others.
         runner = Runner(spec, access, report, may_create=True)

@@ -18,7 +18,7 @@ from ..._util.terminal import counted
 from ...admin.catalog import set_entries
 from ...admin.connections import Access, TlsFiles
 from ...admin.durability import DURABILITIES, MIN_REPLICAS, SYNC_SETTINGS, Durability, durability_settings
-from ...admin.plan import Address, ShardLayout, choose_replicas, plan_layout
+from ...admin.plan import Address, ShardLayout, choose_replicas, lacks_spare_voter, plan_layout
 from ...admin.sentinel import SERVICE_NAME, GroupStatus, read_group, wait_for_group
 from ...admin.settings import read_settings
 from ...admin.survival import read_losses
@@ -36,8 +36,6 @@ from ...local.sentinel import REPLICAS, SENTINELS, select_settings
 from ..foreground import attached, foreground_option
 from ..options import FiniteRange, Operator, address_value, directory_option, local_access, login_options
 
-# With fewer voters, losing one leaves no majority to elect a replica.
-FAILOVER_VOTERS_MIN = 3
 CLUSTER_PORT, STANDALONE_PORT = 7000, 6379
 _LOCAL_ONLY = ("nodes", "witnesses", "port", "gateway_port", "bind", "directory", "settings", "modules", "foreground")
 _CLUSTER_ONLY = ("nodes", "witnesses", "gateway_port", "durability")
@@ -77,7 +75,12 @@ durability_option = click.option(
 @click.option("--standalone", is_flag=True, help="Start one ordinary server without cluster mode instead.")
 @click.option("--sentinel", is_flag=True, help="Start a standalone primary, two replicas and three Sentinels instead.")
 @durability_option
-@click.option("--witnesses", type=click.IntRange(0, NODES_MAX), default=0, help="Extra voting nodes without data.")
+@click.option(
+    "--witnesses",
+    type=click.IntRange(0, NODES_MAX),
+    show_default="0, or 1 for a primary and a replica in sync mode",
+    help="Extra voting nodes without data.",
+)
 @click.option(
     "--port",
     type=int,
@@ -110,7 +113,7 @@ def create(
     standalone: bool,
     sentinel: bool,
     durability: Durability,
-    witnesses: int,
+    witnesses: int | None,
     port: int | None,
     gateway_port: int | None,
     bind: str,
@@ -145,6 +148,9 @@ def create(
     replicas, sentinels = choose_replicas(replicas, nodes), SENTINELS if sentinel else 0
     directives = _list_directives(durability_settings(durability, replicas), settings, access)
     directives += map(module_directive, modules)
+    if witnesses is None:
+        is_sync = ("cluster-durability", "sync") in directives and not (standalone or sentinel)
+        witnesses = int(is_sync and lacks_spare_voter(nodes, replicas))
     place = directory or DEFAULT_DIRECTORY
     _check_settings(select_settings([*settings], is_sentinel=False) if standalone or sentinel else settings, modules)
     require_no_cluster(place, [*_repeat_options(ctx, given - {"directory", "port", "gateway_port"})])
@@ -357,8 +363,7 @@ def _explain_sync_mode(operator: Operator, created: CreateResult) -> None:
 
 def _warn_of_no_majority(operator: Operator, created: CreateResult, remedy: str) -> None:
     """Warn that a two-node cluster cannot fail over automatically."""
-    replicated = any(shard.replicas for shard in created.shards or ())
-    if replicated and len(created.members) < FAILOVER_VOTERS_MIN:
+    if lacks_spare_voter(len(created.members), sum(len(shard.replicas) for shard in created.shards or ())):
         operator.console.print(
             f"\n{len(created.members)} nodes cannot fail over automatically: one survivor is not a majority. {remedy}",
             style="yellow",

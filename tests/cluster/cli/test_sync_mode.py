@@ -205,3 +205,20 @@ def test_survivor_without_a_majority_is_recovered_with_the_override() -> None:
         output("del-node", *target, primary.port)
         cluster.wait_until_ok()
         assert replica.call("GET", "key") == b"value"
+
+
+def test_pair_gets_a_witness_and_survives_the_loss_of_its_replica(tmp_path: Path) -> None:
+    directory = tmp_path / "cluster"
+    with created(directory, "--nodes", 2) as text:
+        assert "Started 3 nodes" in text
+        output("kill", LaunchedCluster.load(directory).nodes[1].port, "--dir", directory)
+        assert output("call", "--dir", directory, "incr", "counter").endswith("1")
+
+
+def test_two_addresses_need_a_third_or_async_mode(tmp_path: Path) -> None:
+    local = start_nodes_in(tmp_path / "nodes", [], 2).local
+    try:
+        assert "third node" in output("create", *local.addresses, "--durability", "sync", exit_code=1)
+        assert "cannot fail over" in output("create", *local.addresses, "--durability", "async")
+    finally:
+        local.destroy()
