@@ -278,7 +278,9 @@ class ClusterRouter:
     def _route_replica_read(
         self, client: Client, slot: int, keys: list[DatabaseKey], owner: ClusterNode
     ) -> RedirectError | None:
-        """Redirect a read of keys that this replica's primary may have moved to another node with MIGRATE."""
+        """Redirect a read if this replica is out of sync, or its primary may have moved the keys with MIGRATE."""
+        if self.core.durability.is_sync and not self.core.durability.is_intact():
+            return self.moved(client, slot, owner)
         move = self.context.journal.open_slots.by_slot.get(slot)
         if move is None or move.is_importing or not (missing := _count_missing(keys)):
             return None

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from pyredis_cluster.client.protocol.errors import ResponseError
 from pyredis_cluster.client.protocol.resp import encode_command
@@ -23,6 +24,11 @@ from ..components import node_command
 _KEY = 3
 _FIRST_OPTION = 6
 _DEFAULT_TIMEOUT_MS = 1000
+_UNSAFE_IN_SYNC_MODE = CommandError(
+    "With cluster-durability sync, MIGRATE needs COPY, and cannot run in a transaction or a script. "
+    "Use CLUSTER MIGRATESLOTS to move keys, or CONFIG SET cluster-allow-data-loss yes"
+)
+_NOT_COMMITTED = CommandError("timeout waiting for the in-sync replicas. No key was sent", "IOERR")
 
 
 @dataclass(slots=True)
@@ -97,15 +103,12 @@ def migrate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     Complexity: that of DUMP, RESTORE and DEL for each key, and the transfer.
     """  # noqa: E501
     request = _parse(args)
-    if client.context.state.is_synchronous and not client.config.cluster_allow_data_loss:
-        raise CommandError(
-            "MIGRATE can send uncommitted values. With cluster-durability sync, use CLUSTER MIGRATESLOTS or "
-            "CONFIG SET cluster-allow-data-loss yes"
-        )
-    database = client.db
+    needs_commit = client.context.state.is_synchronous and not client.config.cluster_allow_data_loss
+    if needs_commit and not (request.copy and client.may_block):
+        raise _UNSAFE_IN_SYNC_MODE
     found: list[tuple[bytes, bytes]] = []
     for name in request.keys:
-        value = database.lookup_read(name)
+        value = client.db.lookup_read(name)
         if value is not None:
             found.append((name, dump_value(value)))
     if not found:
@@ -114,6 +117,37 @@ def migrate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if aof.durable_offset() != client.context.journal.offset and not aof.sync() and aof.rejection is not None:
         raise aof.rejection  # The target would show a value that a power cut can undo here.
     names, payload = _encode(client, request, found)
+    send = partial(_send, server, client, request, found=found, names=names, payload=payload)
+    return _send_when_committed(server, client, args, request.timeout_ms, send) if needs_commit else send()
+
+
+def _send_when_committed(
+    server: DataNode, client: Client, args: list[bytes], timeout_ms: int, send: Callable[[], bytes]
+) -> bytes:
+    """Block the client until the values that it has read are committed, so that no failover can undo them."""
+    durability, command = server.cluster.durability, client.command
+    assert command is not None
+    offset = durability.start_commit()
+    return server.blocking.block_until(
+        client,
+        args,
+        timeout_ms,
+        condition=lambda: send() if durability.is_committed(offset) else None,
+        on_timeout=lambda _: client.dispatcher.fail(command, _NOT_COMMITTED),
+    )
+
+
+def _send(
+    server: DataNode,
+    client: Client,
+    request: _Request,
+    *,
+    found: list[tuple[bytes, bytes]],
+    names: list[bytes],
+    payload: bytes,
+) -> bytes:
+    """Transfer the keys, delete those that have moved, and return the reply."""
+    database = client.db
     is_moving_slot = client.config.cluster_enabled and not request.copy
     append_copies = server.migrations.moved_keys.open(database.slot_of(names[0])) if is_moving_slot else None
     try:

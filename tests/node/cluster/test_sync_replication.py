@@ -5,10 +5,11 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from math import inf
 from select import select
 
 import pytest
-from pyredis_cluster.client.protocol.errors import ClientError, ResponseError
+from pyredis_cluster.client.protocol.errors import ClientError, ResponseError, TransportError
 from pyredis_cluster.client.protocol.resp import encode_commands
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT, key_slot
 
@@ -479,7 +480,7 @@ def test_admin_commands_do_not_bypass_the_commit(processes: Processes) -> None:
     shard = Shard(processes, cluster_node_timeout="30000", replica_read_only="no")
     with pytest.raises(ResponseError, match="READONLY"):
         shard.replica.call("FLUSHALL")
-    for command in ("CLUSTER DELSLOTS 1", f"MIGRATE {shard.replica.host} {shard.replica.port} k 0 1000 COPY"):
+    for command in ("CLUSTER DELSLOTS 1", f"MIGRATE {shard.replica.host} {shard.replica.port} k 0 1000"):
         with pytest.raises(ResponseError, match="cluster-allow-data-loss"):
             shard.primary.call(*command.split())
     with ExitStack() as stack, frozen(shard.replica):
@@ -565,3 +566,53 @@ def test_write_waits_for_a_slow_command_on_the_primary(processes: Processes, mod
         assert not select([writer], [], [], QUIET_S)[0]
         send(writer, f"INCR {KEY}")
         assert receive_until(writer, b"\r\n") == b":1\r\n"
+
+
+@in_virtual_time
+def test_replica_that_is_out_of_sync_redirects_reads(processes: SimulatedProcesses) -> None:
+    shard = Shard(processes, spares=3, cluster_node_timeout="1000", appendonly="yes", appendfsync="always")
+    assert shard.primary.call("INCR", KEY) == 1
+    with shard.replica.connect() as link:
+        assert link.pipeline([("READONLY",), ("GET", KEY)])[1] == b"1"
+        shard.replica.machine.disk.free_bytes = 0
+        assert shard.primary.call("INCR", KEY) == 2
+        wait_until(lambda: state(shard.replica) == "out_of_sync", "the replica knows that it was dropped")
+        with pytest.raises(ResponseError, match=f"MOVED {key_slot(KEY.encode())} {shard.primary.host}:"):
+            link.call("GET", KEY)
+        shard.replica.machine.disk.free_bytes = inf
+        shard.wait_until_in_sync()
+        assert link.call("GET", KEY) == b"2"
+
+
+@in_virtual_time
+def test_primary_with_a_full_disk_hands_over_to_a_replica_that_can_write(processes: SimulatedProcesses) -> None:
+    shard = Shard(processes, replicas=2, spares=2, appendonly="yes", appendfsync="always")
+    full, healthy = shard.replicas
+    full.call("CONFIG", "SET", "replica-priority", 1)
+    assert shard.primary.call("INCR", KEY) == 1
+    shard.primary.machine.disk.free_bytes = full.machine.disk.free_bytes = 0
+    assert increment_until_failure(shard.primary) == 0
+    wait_until(lambda: state(healthy) == "leader", "the replica that can write leads")
+    acknowledged = healthy.call("INCR", KEY)
+    assert acknowledged in (2, 3)
+    shard.primary.machine.disk.free_bytes = full.machine.disk.free_bytes = inf
+    assert shard.wait_until_in_sync() is healthy
+    assert int(healthy.call("GET", KEY)) == acknowledged
+
+
+@in_virtual_time
+def test_migrate_copies_only_committed_values(processes: SimulatedProcesses) -> None:
+    shard, target = Shard(processes, cluster_node_timeout="30000"), processes.node()
+    copy = ("MIGRATE", target.host, target.port, KEY, 0, 300, "COPY", "REPLACE")
+    shard.primary.call("SET", KEY, 1, "EX", 1000)
+    assert shard.primary.call(*copy) == b"OK"
+    assert (target.call("GET", KEY), shard.primary.call("GET", KEY)) == (b"1", b"1")
+    assert 990 < target.call("TTL", KEY) <= 1000
+    with shard.primary.connect() as link:
+        with frozen(shard.replica), shard.primary.connect() as stuck, pytest.raises(TransportError):
+            stuck.pipeline([("INCR", KEY), copy], timeout_ms=1000)
+        assert link.call("GET", KEY) == b"2"
+        assert target.call("GET", KEY) == b"1"
+        assert "transaction" in str(link.pipeline([("MULTI",), copy, ("EXEC",)])[2][0])
+        assert link.pipeline([("INCR", KEY), copy, ("INCR", KEY)]) == [3, b"OK", 4]
+    assert target.call("GET", KEY) == b"3"
