@@ -279,7 +279,8 @@ class ClusterRouter:
         self, client: Client, slot: int, keys: list[DatabaseKey], owner: ClusterNode
     ) -> RedirectError | None:
         """Redirect a read if this replica is out of sync, or its primary may have moved the keys with MIGRATE."""
-        if self.core.durability.is_sync and not self.core.durability.is_intact():
+        # While the cluster is down, only `cluster-allow-reads-when-down` gets here, which accepts stale values.
+        if self.core.health.ok and self.core.durability.is_sync and not self.core.durability.is_intact():
             return self.moved(client, slot, owner)
         move = self.context.journal.open_slots.by_slot.get(slot)
         if move is None or move.is_importing or not (missing := _count_missing(keys)):
