@@ -435,11 +435,11 @@ def test_shutdown_failover_outlasts_the_link_of_the_winning_replica(processes: P
     assert primary.process is not None
     replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 6)  # votes
     primary.process.terminate()
-    wait_until(lambda: "Manual failover requested" in primary.log(), "writes are paused")
+    wait_until(lambda: "Failover auth granted" in primary.log(), "the primary has voted")
     primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -2)  # everything
     replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
     wait_until(lambda: primary.info("replication")["connected_slaves"] == "0", "the link is closed")
-    assert primary.call("XREAD", "BLOCK", 300, "STREAMS", "none", "$") is None  # The cron runs meanwhile.
+    assert primary.call("WAIT", 1, 300) == 0  # The cron runs meanwhile.
     primary.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
     assert primary.process.wait(START_TIMEOUT_S) == 0
     assert "No replica took over" not in primary.log()
