@@ -22,6 +22,7 @@ pytestmark = pytest.mark.system
 ONE_EPISODE = VerifyOptions(duration_s=0, seed=1, large_key_size=1_000)
 
 
+@pytest.mark.long
 def test_overlapping_faults_leave_a_clean_history(tmp_path: Path) -> None:
     faults = ["failover", "kill-primary", "lost-replies"]
     arguments = ["verify", "--faults", "3", "--seed", "1", "--large-key-size", "1000", "--output", str(tmp_path)]

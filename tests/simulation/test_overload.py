@@ -40,7 +40,7 @@ def test_overload_ends_with_its_cause() -> None:
     assert measure_load_after_stalls() < 0.4
 
 
-@pytest.mark.exhaustive
+@pytest.mark.long
 def test_overload_sustains_itself_without_congestion_control(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clock, "record_round_trip", lambda *_: None)
     monkeypatch.setattr(RateLimit, "acquire", lambda *_: True)
@@ -74,7 +74,6 @@ def test_minority_stops_before_a_failed_replica_returns_and_replaces_it(seed: in
 
 
 @pytest.mark.long
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(("nodes", "durability"), [(28, "async"), (18, "sync")])
 def test_invariants_hold_on_shared_cores(nodes: int, durability: str) -> None:
     Run(1, nodes, durability=durability, cores=2).play()

@@ -78,7 +78,7 @@ def test_seeds_reach_every_write_command_and_rare_path() -> None:
     assert "Never reached: nothing\n" in simulate("0-399")
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_failure_is_reduced_to_a_command_that_replays_it() -> None:
     [seed] = re.findall(r"by seed (\d+)", simulate("0-999", "--find", "skipped-fsync"))
     output = simulate(seed, "--bug", "skipped-fsync", status=1)

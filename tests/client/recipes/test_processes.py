@@ -76,6 +76,7 @@ def test_200_concurrent_misses_call_the_loader_once(redis_cluster: LocalCluster,
     assert queue.call("LLEN", "loads") == 199
 
 
+@pytest.mark.long
 def test_limiters_never_admit_too_many_through_reshards_and_failovers(
     redis_cluster_factory: Callable[..., LocalCluster], start: Start
 ) -> None:

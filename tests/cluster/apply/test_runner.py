@@ -121,6 +121,7 @@ def test_watcher_with_the_old_file_does_not_undo_a_drain(world: World) -> None:
     assert sum(node.call("DBSIZE") for node in world.nodes) == 2
 
 
+@pytest.mark.long
 @in_cluster
 def test_spare_replaces_a_node_that_stays_down_but_not_one_that_restarts(world: World) -> None:
     start_runner(world, file_of(world.nodes, 2)).converge()

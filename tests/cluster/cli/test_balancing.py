@@ -147,6 +147,7 @@ def interrupt_scale(function: str, *options: object) -> None:
         run("scale", "--yes", *options, exit_code=130)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("in_empty_directory")
 def test_interrupted_scale_resumes_in_both_directions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyredis_cluster.resharding.reshard.BATCH_SLOTS_MAX", 8192)

@@ -62,6 +62,7 @@ def limit_memory(node: Node, limit_bytes: int) -> None:
     node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", limit_bytes)
 
 
+@pytest.mark.long
 def test_moves_count_the_index_and_evict_nothing(indexed: LocalCluster) -> None:
     source, target = indexed.nodes
     limit_memory(target, read(target, "used_memory") + 10_000_000)
@@ -76,6 +77,7 @@ def test_moves_count_the_index_and_evict_nothing(indexed: LocalCluster) -> None:
     assert not read(target, "evicted_keys")
 
 
+@pytest.mark.long
 def test_restore_counts_the_index_and_its_libraries(indexed: LocalCluster) -> None:
     run(indexed.nodes[0], "backup", "saved")
     half_bytes = read(indexed.nodes[0], "used_memory")

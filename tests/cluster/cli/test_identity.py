@@ -114,6 +114,7 @@ def test_member_with_the_same_port_is_not_taken_for_a_local_node() -> None:
     assert "Ready to accept" in succeed("logs", local_id)
 
 
+@pytest.mark.long
 def test_other_cluster_on_the_port_of_a_stopped_node_is_left_alone() -> None:
     first, second = create("--nodes", 2, "--replicas", 0, "--set", "cluster-require-full-coverage=no")
     seeds = [Address("127.0.0.1", port) for port in (first, second)]
@@ -137,7 +138,7 @@ def test_other_cluster_on_the_port_of_a_stopped_node_is_left_alone() -> None:
     assert succeed("call", "--dir", "other", "get", "b") == "theirs\n"
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_redirects_and_the_dashboard_stay_in_their_cluster() -> None:
     first, *_ = create("--nodes", 3, "--replicas", 0, "--set", "cluster-require-full-coverage=no")
     with serve_dashboard("--dir", Path(".pyredis-cluster").absolute()) as api:

@@ -25,6 +25,7 @@ from .test_cli import create, fail, run, succeed
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("in_empty_directory")]
 
 
+@pytest.mark.long
 def test_fix_gives_up_a_primary_only_with_the_flag_and_while_it_is_down(monkeypatch: pytest.MonkeyPatch) -> None:
     create("--nodes", 3, "--replicas", 0)
     port, fix = LaunchedCluster.load(DEFAULT_DIRECTORY).nodes[0].port, ("fix", "--with-unreachable-primaries")
@@ -159,7 +160,7 @@ def test_keys_that_only_a_replica_saves_move_only_to_a_shard_that_saves_them() -
         succeed(*reshard_words)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.long
 @pytest.mark.parametrize("remedy", ["flag", "setting"])
 def test_scale_adds_no_node_that_saves_nothing_to_a_cluster_that_saves(remedy: str) -> None:
     create("--nodes", 1, "--set", "save=''")
@@ -265,6 +266,7 @@ def test_rolling_restart_stops_no_node_once_another_has_failed(monkeypatch: pyte
     assert all(node.alive for node in replicas)
 
 
+@pytest.mark.long
 def test_rolling_restart_stops_no_node_that_would_not_start() -> None:
     create("--nodes", 2, "--replicas", 1, "--tls", "--set", "appendonly=yes")
     succeed("call", "set", "key", "kept")

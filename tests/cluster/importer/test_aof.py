@@ -238,6 +238,7 @@ def test_directory_of_a_redis_replica_covers_the_slots_of_its_primary(tmp_path: 
     assert replay(100, primary, replica).keys() == {b"b", b"c"}
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("starts_processes")
 def test_only_a_lasting_primary_is_replayed_without_a_flag(target: LocalCluster, tmp_path: Path) -> None:
     with LocalCluster(2, 1, settings={"appendonly": "yes", "appendfsync": "no"}) as cluster:

@@ -87,6 +87,7 @@ def test_backup_and_reshard_reject_stray_keys(nodes: tuple[Member, Member], tmp_
     assert run(source, "backup", tmp_path / "backup").exit_code == 0
 
 
+@pytest.mark.long
 def test_reshard_ends_when_another_tool_has_drained_its_source(
     nodes: tuple[Member, Member], monkeypatch: pytest.MonkeyPatch
 ) -> None:

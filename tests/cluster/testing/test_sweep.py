@@ -223,8 +223,7 @@ class TestFresh:
 """
 
 
-@pytest.mark.exhaustive
-@pytest.mark.system
+@pytest.mark.long
 @pytest.mark.parametrize("arguments", [(), ("-n", "1")], ids=["alone", "xdist"])
 def test_pytest_repeats_a_test_and_reports_it_once(tmp_path: Path, arguments: tuple[str, ...]) -> None:
     (tmp_path / "test_limits.py").write_text(TESTS)

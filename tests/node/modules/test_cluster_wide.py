@@ -82,6 +82,7 @@ def test_concurrent_updates_have_one_winner_and_lose_nothing(cluster: LocalClust
     assert len(cluster.nodes[5].call("TALLY.LIST")) == 121
 
 
+@pytest.mark.long
 def test_repeatable_write_survives_concurrent_updates(cluster: LocalCluster) -> None:
     def create_and_drop(index: int) -> None:
         with connect(cluster.nodes[index].url) as client:

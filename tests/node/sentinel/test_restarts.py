@@ -395,6 +395,7 @@ def test_emptied_group_fails_over_without_the_good_copy_and_does_not_erase_it(wo
     assert [each.call("KEYS", "*") for each in (emptied, good)] == [[b"new"], [b"good"]]
 
 
+@pytest.mark.long
 @simulated(topology="sentinel", replicas=2, persistence="rdb")
 def test_diverged_replica_does_not_win_when_the_primary_restarts_again(world: World) -> None:
     primary, stale, follower = world.data_nodes
@@ -422,6 +423,7 @@ def test_diverged_replica_does_not_win_when_the_primary_restarts_again(world: Wo
     assert primary.call("GET", "later") == b"1" and stale.call("EXISTS", "tail")
 
 
+@pytest.mark.long
 @simulated_group(sentinels=1, quorum=1)
 def test_history_in_use_outranks_a_longer_one_after_a_second_empty_restart(world: World) -> None:
     primary, stale, follower = world.data_nodes

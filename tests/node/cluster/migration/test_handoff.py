@@ -152,6 +152,7 @@ def test_writes_resume_when_the_target_freezes_in_the_handoff(lab: Lab, stage: t
     lab.assert_sound(lost_max=LOST_AT_A_KILL_MAX if stage[1] else 0)
 
 
+@pytest.mark.long
 def test_finish_that_arrives_after_the_take_back_has_no_effect(lab: Lab) -> None:
     released = threading.Event()
     lab.tap(lab.target).on(b"FINISH", lambda: released.wait(HEAL_TIMEOUT_S) and None)

@@ -130,6 +130,7 @@ def test_write_that_only_a_replica_saves_during_the_move_is_saved_too(processes:
     assert target.call("GET", "{k}later") == b"v"
 
 
+@pytest.mark.long
 def test_target_whose_snapshots_cannot_keep_up_does_not_get_the_slot(processes: Processes) -> None:
     source, target = start_pair(processes, "aof", "rdb")
     target.call("CONFIG", "SET", "rdb-key-save-delay", 2_500_000)

@@ -171,6 +171,7 @@ def test_gateway_clients_leave_no_garbage(processes: Processes) -> None:
     assert garbage(node) < 5 * GARBAGE_MAX
 
 
+@pytest.mark.long
 def test_resyncs_and_saves_leave_no_garbage(processes: Processes) -> None:
     primary, replica = (processes.node(enable_debug_command="yes", repl_diskless_sync_delay="0") for _ in range(2))
     one_round(primary)
