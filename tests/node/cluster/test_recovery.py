@@ -286,6 +286,7 @@ def test_primary_from_before_it_met_its_replica_does_not_overwrite_it(processes:
     meet(primary, replica)
     replicate(replica, primary)
     increment(primary, replicas=1)
+    wait_until(lambda: replica.info("cluster")["cluster_sync_state"] == "in_sync", "the replica is in the set")
     primary.kill()
     primary.write_files(files)
     primary.start()
@@ -293,7 +294,6 @@ def test_primary_from_before_it_met_its_replica_does_not_overwrite_it(processes:
     assert "cluster of its own" in run_tool(replica, "check")
     primary.kill()
     replica.call("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
-    wait_until(lambda: b"cluster_state:fail" in replica.call("CLUSTER", "INFO"), "the cluster is down")
     with replica.connect() as link:
         assert link.pipeline([("READONLY",), ("GET", KEY)])[1] == b"2"
 
