@@ -66,6 +66,9 @@ class SuccessorVotes:
             if primary.is_primary and primary.config_epoch < epoch and primary.id in self._view.nodes
         ]
 
+    def has_open_vote(self, candidate_id: str) -> bool:
+        return any(voted_id == candidate_id for _, voted_id, _ in self.list_votes())
+
     def record(self, candidate_id: str, primary: ClusterNode, epoch: int) -> None:
         """Save a vote to replace `primary`."""
         self._withdraw(candidate_id)

@@ -240,10 +240,15 @@ class Voter:
         return self._clock.now_ms - primary.contested_at_ms < VOTE_HOLD_MS or self.may_elect_successor(primary)
 
     def _poll_candidates(self, replicas: list[ClusterNode]) -> bool:
-        """Return whether any of these replicas was standing or leading when it last reported. If so, ask it again."""
-        standing = [node for node in replicas if node.has_reported(CANDIDATE) or node.has_reported(LEADING)]
+        """Return whether any of these replicas may be standing or leading. If so, ask it again."""
+        standing = [node for node in replicas if self._may_be_standing(node)]
         self._detector.probe_some(standing)
         return bool(standing) or (self._myself in replicas and self._is_standing())
+
+    def _may_be_standing(self, replica: ClusterNode) -> bool:
+        if replica.copy is None:  # This node has restarted. Only its saved vote is left of the replica's last report.
+            return not replica.failed and self.successors.has_open_vote(replica.id)
+        return replica.has_reported(CANDIDATE) or replica.has_reported(LEADING)
 
     def reserve(self, epoch: int, primary: ClusterNode, target: ClusterNode) -> bool:
         """Vote to reserve `epoch` for `target`, which is `primary` itself or will claim slots from it.

@@ -1,6 +1,6 @@
 """Reserved epochs and elections exclude each other."""
 
-from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model import nodes_conf, slot_set
 from pyredis_cluster.gossip.model.effects import EpochReserved, Persist, Send
 from pyredis_cluster.gossip.model.messages import Kind, RumorKind
 from pyredis_cluster.gossip.model.position import CANDIDATE, LEADING
@@ -108,6 +108,16 @@ def test_candidate_blocks_reservations_until_it_gives_up() -> None:
         assert not ask_for_epoch(bench, 9, target=target, slots=slots), "it has won, and its record is on the way"
         bench.receive(5, Kind.GOSSIP)
         assert ask_for_epoch(bench, 10, target=target, slots=slots)
+
+
+def test_saved_vote_blocks_reservations_after_the_voters_restart() -> None:
+    before = voter()
+    assert ask_to_succeed(before, 8)
+    bench = Bench(PRIMARIES[3], saved=nodes_conf.load(before.core.snapshot()()))
+    bench.core.confirm()
+    assert not ask_for_epoch(bench, 100)
+    bench.receive(5, Kind.GOSSIP)
+    assert ask_for_epoch(bench, 101)
 
 
 def test_competing_claim_blocks_reservations() -> None:
