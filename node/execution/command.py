@@ -260,7 +260,8 @@ class Command:
         self.reads_keys = "readonly" in self.flags and self.group != "scripting"
         has_other_keys = self.calls_commands or self.is_cluster_wide or self.name in ("sort", "sort_ro")
         uses_no_keys = self.group == "transactions" or self.name in _WITHOUT_DATA or self.name.startswith("client|")
-        self.reads_only_its_keys = uses_no_keys or (self.has_keys and not has_other_keys)
+        # A write that changes nothing, such as LTRIM of a short list, may still fail watches and notify subscribers.
+        self.reads_only_its_keys = uses_no_keys or (self.has_keys and not has_other_keys and not self.is_write)
         self.can_see_linked_keys = bool(self.module) or self.group in ("generic", "server")
         self.args_min = abs(self.arity)
         self.args_max = self.arity if self.arity > 0 else 1 << 32
