@@ -94,7 +94,7 @@ class Disks:
     def observe_aof(self, copy: Copy, *, has_just_loaded: bool = False) -> None:
         """Require what the node has just loaded from or written to its AOF, and after a power cut what is synced."""
         aof = copy.data.append_only
-        if (writer := aof._writer) is not None and not aof.error and (has_just_loaded or not aof.unwritten_bytes):
+        if (writer := aof._writer) is not None and (has_just_loaded or not aof.unwritten_bytes):
             file = _find_file(copy, writer)
             marks, mark = copy.aof_marks, AofMark(file, len(file.data), copy.lowest, writer.offset, aof.is_on)
             while marks and marks[-1].file is not mark.file and not marks[-1].is_loadable:
