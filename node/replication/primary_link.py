@@ -517,7 +517,7 @@ class PrimaryLink(Owner):
             durable = self._replication.append_only.durable_offset()
             if (is_reading := self._journal.offset - durable <= UNSYNCED_MAX_BYTES) != self._connection.reading:
                 self._set_reading(is_reading)
-            if self._acknowledged_offset < min(durable, self._owed_offset):
+            if self._acknowledged_offset < min(durable, self._owed_offset) or self._has_reported_wait:
                 self._send_ack(durable)
 
     def acknowledge(self) -> None:

@@ -165,6 +165,16 @@ def test_failover_rejects_a_replica_until_its_aof_is_complete(world: World, poli
         primary.call("FAILOVER")
     replica.machine.can_fork = True
     wait_for(world, lambda: replica.data.append_only.is_on)
-    world.scheduler.sleep(0.2)
+    world.scheduler.sleep(0.02)  # The replica reports that at once, and not with its next cron.
     primary.call("FAILOVER")
     wait_for(world, lambda: not replica.data.state.is_replica)
+
+
+@simulated(topology="standalone", replicas=0, persistence="always")
+def test_write_without_an_effect_waits_for_earlier_writes(world: World) -> None:
+    (node,) = world.data_nodes
+    node.call("RPUSH", "list", 1)
+    node.machine.disk.sync_s = 0.3
+    with begin_write(world, node, "SET", "other", 1):
+        assert node.call("LTRIM", "list", 0, 10) == b"OK"
+        assert node.data.append_only.synced_offset == node.data.journal.offset

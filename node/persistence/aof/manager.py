@@ -260,7 +260,7 @@ class AppendOnlyFile:
             self.state, self.was_deleted = _TRANSITIONS.move(self.state, State.ON), False
             self.on_synced(self._writer.synced_size if self._writer else 0)
             self.context.admission.remove(Admission.AOF_REBUILD)
-            self.blocking.check_conditions()
+            self._on_fsync_done()
 
     def on_synced(self, size: int) -> None:
         """Record how much of the current file is on disk, so that damage to it cannot pass for a power cut."""

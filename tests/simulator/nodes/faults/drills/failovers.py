@@ -77,6 +77,8 @@ def abort_failover(run: Injection) -> None:
     primary, replica, *_ = choose_shard(run, size_min=2)
     command, key = ("FAILOVER", "TO", *replica.client_endpoint), choose_key(run, primary)
     primary.call("WAIT", count_replicas(run, primary), 500)
+    links = primary.data.replication.primary.links
+    require(run, lambda: not any(link.is_volatile for link in links.values()), f"{replica} has no complete AOF")
     with run.world.stall_streams([replica], [primary]):
         primary.call("INCR", key)
         primary.call(*command)
