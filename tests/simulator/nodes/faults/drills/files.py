@@ -42,7 +42,9 @@ def save(run: Injection) -> None:
 @drill(lambda settings: settings.persistence == "rdb" and not settings.replicas)
 def fail_to_save(run: Injection) -> None:
     """Writes are rejected from a failed save until the node has saved again by itself."""
-    node, *_ = choose_shard(run)
+    node, *replicas = choose_shard(run)
+    if replicas and run.world.settings.is_sync:  # One has joined since the start, and would take over.
+        return
     key, node.machine.can_fork = choose_key(run, node), False
     require(run, lambda: not node.data.persistence.child_active, f"{node} does not finish its save")
     require_rejected(node, "ERR", "BGSAVE")
