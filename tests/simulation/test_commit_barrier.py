@@ -178,3 +178,19 @@ def test_write_without_an_effect_waits_for_earlier_writes(world: World) -> None:
     with begin_write(world, node, "SET", "other", 1):
         assert node.call("LTRIM", "list", 0, 10) == b"OK"
         assert node.data.append_only.synced_offset == node.data.journal.offset
+
+
+@simulated(topology="cluster", shards=1, replicas=2, is_sync=True, persistence="always")
+def test_ack_of_an_earlier_write_does_not_confirm_the_role_for_a_read(world: World) -> None:
+    """The ACK may have been under way since before a failover."""
+    settle(world)
+    primary, replica, _ = world.list_shards()[0]
+    world.scheduler.sleep(0.1)  # Any lease ends.
+    replica.machine.disk.sync_s = 0.05
+    replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -2)  # It grants no lease.
+    with begin_write(world, primary, "SET", "key", 1) as writer, begin_write(world, primary, "GET", "key") as reader:
+        assert writer.finish() == [b"OK"]
+        world.scheduler.sleep(0.05)
+        assert primary.data.barrier.is_holding
+        replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1)
+        assert reader.finish() == [b"1"]

@@ -181,12 +181,6 @@ BUGS = {
     "scan-does-not-wait": Bug(
         "execution.commit.last_writes:LastWrites.on_read", "not command.reads_only_its_keys", "False", _syncs_always
     ),
-    "old-ack-confirms-the-role": Bug(
-        "cluster.in_sync:InSyncReplicas.is_confirmed_by",
-        "offset > self._primary.sendable_offset",
-        "True",
-        _can_have_stale_reads,
-    ),
     "read-needs-no-role": Bug(
         "execution.commit.barrier:CommitBarrier._pass", "now_ms <= confirmed_ms and ", "", _can_have_stale_reads
     ),
