@@ -111,7 +111,7 @@ GET_KEY = "EVAL return(redis.call('get',KEYS[1])) 1"
         ("SET a 2", "MGET b c", False),
         ("SET a 2", "LLEN a", True),
         ("SET a 2", "SETNX a 3", True),
-        ("SET a 2", "SETNX b 3", False),
+        ("SET a 2", "SETNX b 3", True),
         ("SET a 2", "PING; INFO; ECHO a", False),
         ("FLUSHDB", "PING; INFO; ECHO a", False),
         ("SET a 2", "SCAN 0", True),
