@@ -85,7 +85,6 @@ class CommitBarrier:
         self.role: RoleCondition | None = None
         self.synced: OffsetCondition | None = None
         self.replicated: OffsetCondition | None = None
-        self._last_writes: LastWrites | None = None
         self._writes: deque[_Batch] = deque()
         self._reads: deque[_Batch] = deque()
         """Output that reveals no uncommitted write. It waits only for the role, so it may overtake `_writes`."""
@@ -99,11 +98,11 @@ class CommitBarrier:
             Admission.STATUS_REPLIES, CHECK_STATUS, self._track_status_command, on=self.role is not None
         )
         if self.synced or self.replicated:
-            self._last_writes = LastWrites(self._context, self._get_backlog)
-            self._dispatcher.on_uncommitted_read = self._last_writes.on_read
+            last_writes = LastWrites(self._context, self._dispatcher, self._get_backlog)
+            self._dispatcher.on_uncommitted_read = last_writes.on_read
             self._dispatcher.committed_offset = -1
         else:
-            self._last_writes, self._dispatcher.committed_offset = None, UNLIMITED
+            self._dispatcher.committed_offset = UNLIMITED
         self._reactor.commit_barrier = self._pass
         self._reactor.schedule(self)
 
@@ -187,8 +186,8 @@ class CommitBarrier:
             committed = min(committed, self.synced())
         if self.replicated is not None:
             committed = min(committed, self.replicated())
-        if self._last_writes is not None:
-            self._last_writes.committed_offset = self._dispatcher.committed_offset = committed
+        if self.synced or self.replicated:
+            self._dispatcher.committed_offset = committed
         return committed
 
     def _hold(self, queue: deque[_Batch], batch: _Batch, connections: list[Connection], limit_bytes: int) -> None:

@@ -9,6 +9,7 @@ from ...storage.journal.backlog import Backlog
 from ..client import Client
 from ..command import CHECK_STATUS, Command
 from ..context import NodeContext
+from ..dispatch.dispatcher import Dispatcher
 
 TABLE_SIZE: Final = 1 << 14
 """Keys with the same hash share an entry, so a read may wait for a write to another key."""
@@ -25,21 +26,21 @@ class LastWrites:
     or an eviction, and writers do not pay for it.
     """
 
-    def __init__(self, context: NodeContext, get_backlog: Callable[[], Backlog | None]) -> None:
+    def __init__(self, context: NodeContext, dispatcher: Dispatcher, get_backlog: Callable[[], Backlog | None]) -> None:
         self._journal = context.journal
         self._commands = context.table
+        self._dispatcher = dispatcher
         self._get_backlog = get_backlog
         self._offsets = [0] * TABLE_SIZE
         self._indexed_offset = self._journal.offset
         self._keyless_offset = self._journal.offset
         """That of the last write which may have changed any key."""
-        self.committed_offset = -1
 
     def on_read(self, client: Client, command: Command, args: list[bytes], began_offset: int) -> None:
         """Raise `Client.revealed_offset` for a command that has changed nothing, and has begun at `began_offset`."""
         if command.check_mask & CHECK_STATUS:
             return
-        offset, committed = self._journal.offset, self.committed_offset
+        offset, committed = self._journal.offset, self._dispatcher.committed_offset
         origin = client if client.connection is not None else client.origin
         # A read appends to the journal when it deletes an expired key.
         if not command.reads_only_its_keys or began_offset != offset or origin.waiting_offset > committed:
@@ -58,7 +59,7 @@ class LastWrites:
             origin.revealed_offset = max(origin.revealed_offset, offset)
 
     def _index_journal(self) -> None:
-        start, end = max(self._indexed_offset, self.committed_offset), self._journal.offset
+        start, end = max(self._indexed_offset, self._dispatcher.committed_offset), self._journal.offset
         backlog, self._indexed_offset = self._get_backlog(), end
         if backlog is None or not backlog.holds(start + 1) or end - start > INDEXED_MAX_BYTES:
             self._keyless_offset = end
