@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 
+from pyredis_cluster.node.config.table import PERSISTENCE_SETTINGS
 from pyredis_cluster.node.execution.memory.eviction_pool import rank_policy
 from pyredis_cluster.node.protocol.errors import CommandError
 
@@ -17,7 +18,6 @@ from .connections import AdminConnection
 from .losses import Loss, Risk
 from .persistence import find_saving_source, list_copy_losses, list_persistence_losses
 from .settings import predict_settings
-from .survival import PERSISTENCE_SETTINGS
 from .topology import Member, Topology, parse_info
 from .waiting import wait_for
 

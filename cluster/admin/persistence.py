@@ -4,6 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import IntEnum
 
+from pyredis_cluster.node.config.table import PERSISTENCE_SETTINGS
+
 from .._util.terminal import counted
 from ..errors import NodeRefused, OperatorError
 from .connections import AdminConnection
@@ -11,7 +13,7 @@ from .durability import unsafe_in_sync_mode
 from .losses import Loss, Risk
 from .plan import Address
 from .settings import predict_settings, read_settings
-from .survival import EVENTS, PERSISTENCE_SETTINGS, predict_losses, survives_stop
+from .survival import EVENTS, predict_losses, survives_stop
 from .topology import Member, Topology
 
 

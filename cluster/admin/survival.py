@@ -4,11 +4,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing
 from enum import Enum
 
+from pyredis_cluster.node.config.table import PERSISTENCE_SETTINGS
+
 from .settings import read_settings
 from .topology import Member
 
 EVENTS = ("all nodes are stopped", "all nodes are killed", "all nodes lose power")
-PERSISTENCE_SETTINGS = ("save", "appendonly", "appendfsync", "no-appendfsync-on-rewrite", "shutdown-on-sigterm")
 
 
 class Loss(Enum):

@@ -410,6 +410,9 @@ DIRECTIVES: tuple[Directive, ...] = (
     *(*CLUSTER, *EXTENSIONS, *ENCODINGS, *OBSERVABILITY, *NEWER, *REDIS_MODULES, *SPECIAL),
 )
 
+PERSISTENCE_SETTINGS = ("save", "appendonly", "appendfsync", "no-appendfsync-on-rewrite", "shutdown-on-sigterm")
+"""The directives that decide which writes a node has after a restart."""
+
 SECRET_LINES = frozenset(
     {
         "user",

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 from pyredis_cluster.gossip.model import effects
 
+from ...config.table import PERSISTENCE_SETTINGS
 from ...execution.acl.users import Users
 from ...execution.client import Client
 from ...execution.context import NodeContext
@@ -37,10 +38,7 @@ SUMMARY_MAX: Final = 256
 RETRY_MIN_MS: Final = 100
 RETRY_MAX_MS: Final = 10_000
 """The delays before a failed setting is applied again. An attempt can write to the log, create files or fork."""
-_GUARDED_SETTINGS: Final = (
-    *("maxmemory", "maxmemory-policy", "repl-backlog-size"),
-    *("appendonly", "appendfsync", "no-appendfsync-on-rewrite", "save", "shutdown-on-sigterm"),
-)
+_GUARDED_SETTINGS: Final = ("maxmemory", "maxmemory-policy", "repl-backlog-size", *PERSISTENCE_SETTINGS)
 """INFO has this node's own value for each of these, so that the tools can tell whether unsetting it risks data."""
 
 Outcome = Callable[[], Awaitable[int | CommandError]]
