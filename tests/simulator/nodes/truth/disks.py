@@ -47,6 +47,12 @@ def _is_on_disk(mark: AofMark) -> bool:
     return has_all and data.startswith(synced[: mark.size])
 
 
+def _has_synced(copy: Copy, file: File, offset: int) -> bool:
+    """Return whether a power cut would leave what a copy has written to a file, up to this offset of its journal."""
+    claimed = (each for each in copy.aof_marks if each.file is file and each.offset <= offset)
+    return all(_is_on_disk(each) or copy.promise.after_power_cut.includes(each.version) for each in claimed)
+
+
 def _list_handoffs(source: Copy) -> list[Job]:
     jobs = source.data.migrations.jobs() if source.data.config.cluster_enabled else ()
     return [job for job in jobs if job.state is JobState.HANDOFF]
@@ -120,9 +126,7 @@ class Disks:
     def check_fsync(self, copy: Copy, writer: AofWriter) -> None:
         """Compare what a node takes for synced with its disk. Its replies, ACKs and `.synced` file rest on that."""
         file = _find_file(copy, writer)
-        claimed = (each for each in copy.aof_marks if each.file is file and each.offset <= writer.synced_offset)
-        has_all = all(_is_on_disk(each) or copy.promise.after_power_cut.includes(each.version) for each in claimed)
-        if writer.synced_size > len(file.synced) or not has_all:
+        if writer.synced_size > len(file.synced) or not _has_synced(copy, file, writer.synced_offset):
             text = f"{copy} takes its AOF for synced up to byte {writer.synced_size} and offset {writer.synced_offset}"
             self._world.timeline.fail("unsynced", f"{text}, but its disk has only {len(file.synced)} bytes")
 
@@ -131,9 +135,7 @@ class Disks:
         aof = copy.data.append_only
         if copy.data.config.appendfsync == "always" and aof.is_on and not aof.error and aof._writer is not None:
             file = _find_file(copy, aof._writer)
-            claimed = (each for each in copy.aof_marks if each.file is file and each.offset <= offset)
-            has_all = all(_is_on_disk(each) or copy.promise.after_power_cut.includes(each.version) for each in claimed)
-            if offset > aof._writer.offset or not has_all:
+            if offset > aof._writer.offset or not _has_synced(copy, file, offset):
                 self._world.timeline.fail("unsynced", f"{copy} has acknowledged offset {offset} before its fsync")
 
     def check_waitaof(self, copy: Copy, version: Version) -> None:
