@@ -100,7 +100,9 @@ class OutputLimits:
             connection = client.connection
             if connection is not None and self._config.client_output_buffer_limit[connection.kind].hard_bytes:
                 self.disconnect(connection)
-            remedy = "request less data at a time" + ", or enlarge the container" * bool(self.find_container_room())
+            remedy = "request less data at a time" + (
+                ", or enlarge the container" if self.find_container_room() else ""
+            )
             raise CommandError(f"the reply would be larger than {limit_bytes} bytes: {remedy}")
         for callback in self.on_large_reply:
             callback()

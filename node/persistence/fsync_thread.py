@@ -42,7 +42,7 @@ class DiskJob:
 class Disk:
     """Runs jobs on a thread that starts with the first job and stops at `close`. That thread calls `on_done`."""
 
-    def __init__(self, on_done: Callable[[], None] = lambda: None, name: str = "disk") -> None:
+    def __init__(self, on_done: Callable[[], None], name: str = "disk") -> None:
         self._name = name
         self._on_done = on_done
         self._jobs: SimpleQueue[DiskJob | None] = HOST.create_queue()

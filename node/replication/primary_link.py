@@ -528,8 +528,11 @@ class PrimaryLink(Owner):
     def _send_ack(self, offset: int) -> None:
         self._last_ack_ms, self._acknowledged_offset = self._clock.monotonic_ms, offset
         append_only = self._replication.append_only
-        is_incomplete = append_only.error is not None or append_only.is_waiting
-        if append_only.is_failing_to_sync if self._context.state.is_synchronous else is_incomplete and not self._shard:
+        if self._context.state.is_synchronous:
+            is_volatile = append_only.is_failing_to_sync
+        else:
+            is_volatile = not self._shard and (append_only.error is not None or append_only.is_waiting)
+        if is_volatile:
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []
@@ -538,10 +541,7 @@ class PrimaryLink(Owner):
             more = [SAVING, b"%d" % persistence.is_save_pending]
             if persistence.saves != self._reported_saves:
                 more += [NEW_SAVE, b"1"]
-        self._has_reported_wait, self._reported_saves = (
-            more[:2] in ([SAVING, b"1"], [VOLATILE, b"1"]),
-            persistence.saves,
-        )
+        self._has_reported_wait, self._reported_saves = is_volatile or more[:2] == [SAVING, b"1"], persistence.saves
         self._send([b"REPLCONF", b"ACK", b"%d" % offset, *more])
 
     # Disconnection and timers

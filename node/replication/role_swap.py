@@ -113,9 +113,8 @@ class RoleSwap:
         if replication.barrier.is_holding:
             return
         links = replication.primary.links.values() if self._target is None else [self._find(self._target)]
-        for link in links:
-            is_fit = link is not None and link.in_sync and link.listening_port and not link.is_volatile
-            if link is not None and is_fit and link.ack_offset == replication.offset:
+        for link in filter(None, links):
+            if link.in_sync and link.listening_port and not link.is_volatile and link.ack_offset == replication.offset:
                 target = self._target or link.address
                 log.info("Failover target %s is synced, failing over.", _name(target))
                 self._hand_off(target)

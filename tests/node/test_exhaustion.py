@@ -38,7 +38,7 @@ def test_lookup_that_cannot_start_is_reported_and_holds_nothing(node: Node, call
 
 
 def test_disk_job_runs_without_a_thread() -> None:
-    disk, work = Disk(), Mock()
+    disk, work = Disk(Mock()), Mock()
     with patch(START, side_effect=NO_THREAD):
         assert disk.begin(work).done
     disk.begin(work)
