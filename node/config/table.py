@@ -291,6 +291,7 @@ CLUSTER: tuple[Directive, ...] = (
     Enum("cluster-durability", "async", ("async", "sync"), HIDDEN),
     Int("min-sync-replicas", 0, 0, SYNC_MEMBERS_MAX - 1, HIDDEN),
     Bool("cluster-allow-data-loss", False, HIDDEN),
+    Bool("cluster-migrate-key-by-key", False, HIDDEN),
     Int("cluster-databases", 1, 1, INT_MAX, IMMUTABLE | HIDDEN),
     Databases("cluster-unsharded-databases", (), IMMUTABLE | HIDDEN, alias="cluster-whole-databases"),
     Int("cluster-ping-interval", 0, 0, LONG_MAX, HIDDEN | IGNORED),

@@ -31,8 +31,7 @@ def build_world(
     implied: dict[str, object] = {**SHORT_TIMES, "save": "3600 1" if persistence == "rdb" else '""'}
     if persistence not in ("none", "rdb"):
         implied |= {"appendonly": "yes", "appendfsync": persistence}
-    if is_sync:
-        implied["cluster-durability"] = "sync"
+    implied["cluster-durability"] = "sync" if is_sync else "async"
     if password:
         implied |= dict.fromkeys(["requirepass", "masterauth"], password)
     modes = is_sync, persistence, uses_hostnames, password

@@ -176,8 +176,9 @@ class Settings:
         directives["save"] = rng.choice(["1 1", "3600 1"]) if persistence == "rdb" else '""'
         if persistence not in ("none", "rdb"):
             directives |= {"appendonly": "yes", "appendfsync": persistence, "save": rng.choice(['""', '""', "2 1"])}
+        directives["cluster-durability"] = "sync" if is_sync else "async"
         if is_sync:
-            directives |= {"cluster-durability": "sync", "min-sync-replicas": rng.randint(0, replicas)}
+            directives["min-sync-replicas"] = rng.randint(0, replicas)
         if password := rng.choice([None, None, PASSWORD]):
             directives |= dict.fromkeys(["requirepass", "masterauth"], password)
         limits = {name: value for name, value in _SMALL_LIMITS.items() if rng.random() < 0.4}
