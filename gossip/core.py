@@ -105,7 +105,7 @@ class ClusterCore:
         has_restarted = saved is not None and len(saved.records) != 1
 
         self.durability = registry = Registry(config, replication, view, outbox, saved, self._on_mode_changed)
-        self.records = records = Records(clock, view, outbox, registry, has_restarted=has_restarted)
+        self.records = records = Records(clock, view, outbox, registry)
         self.detector = detector = Detector(config, rng, clock, view, outbox, records)
         if saved is not None:
             self._restore(saved)
@@ -468,7 +468,6 @@ class ClusterCore:
 
     def confirm(self) -> None:
         """Trust the local view again, and vote."""
-        self.records.on_confirmed()
         self.voter.on_confirmed()
         self.health.on_confirmed()
 
@@ -495,7 +494,7 @@ class ClusterCore:
             durability=(registry.mode_epoch, registry.is_sync) if registry.mode_epoch else None,
             sync_sets=[*registry.sets.values()],
             promises={shard_id: epoch for shard_id, (epoch, _) in registry.promises.items()},
-            offered_epoch=max(self.voter.saved_offer_epoch, self.handoff.offered_epoch()),
+            offered_epoch=max(self.voter.saved_offer_epoch, self.handoff.offered_epoch(self.myself)),
             successor_votes=self.voter.successors.list_votes(),
             unsharded_databases=None if is_configured else (unsharded.epoch, unsharded.databases),
             removals=[*self.removals.entries.values()],

@@ -6,6 +6,9 @@ the in-sync set until a set without it has been chosen, so any electable node ha
 A read needs a *lease* from every follower, which is its promise not to commit anything as a leader for LEASE_MS. That
 assumes only that monotonic clocks run, at rates within LEASE_MARGIN of each other. A write needs no lease, because its
 acknowledgement shows that the follower had not taken over.
+
+Clients wait for the slowest follower, so the leader drops a follower that is *silent* or *late*. A silent follower has
+answered nothing for SILENCE_MS, as if it were frozen. A late follower has owed an answer for a node timeout.
 """
 
 from dataclasses import dataclass
@@ -32,6 +35,11 @@ JOIN_LAG_BYTES: Final = 1 << 20
 """A replica becomes a follower once it is less than this far behind. Replies then wait for it to catch up."""
 CHECK_PERIOD_MS: Final = 100.0
 """How often the leader checks that its followers keep up."""
+SILENCE_MS: Final = 300.0
+STALL_MIN_MS: Final = 50.0
+"""A check that is overdue by this much shows that the leader has run a slow command, or has lacked the CPU."""
+BYTES_PER_MS: Final = 25_000
+"""How fast a follower has to receive, apply and save a large write."""
 FSYNCS_PER_CHANGE: Final = 4
 """The leader saves a new in-sync set, and then the voters do. Each save takes two fsyncs."""
 
@@ -43,14 +51,19 @@ class _Follower:
     Attributes:
         join_offset: It may be proposed for the set once it has acknowledged this offset.
         owed_offset: What the leader had sent at `owed_since_ms`, which it has yet to acknowledge.
+        acked_offset: How far it has come since it was added. The check at `acked_at_ms` saw that last rise.
         asked_since_ms: When the oldest unanswered request for a lease was sent.
+        delay_ms: How long its link and its disk may keep it silent, by its last lease.
     """
 
     join_offset: int
     owed_offset: int
     owed_since_ms: float
+    acked_offset: int
     lease_until_ms: float = -inf
     asked_since_ms: float = inf
+    acked_at_ms: float = -inf
+    delay_ms: float = inf
 
 
 class Followers:
@@ -84,7 +97,7 @@ class Followers:
         self._copying: dict[str, None] = {}
         """The replicas that are in a full sync."""
         self._banned_until_ms: dict[str, float] = {}
-        self._lease_needed_ms = self._lease_asked_ms = -inf
+        self._lease_needed_ms = self._lease_asked_ms = self._excused_until_ms = -inf
         self._checked_ms = clock.now_ms
 
     def on_stepped_down(self) -> None:
@@ -96,6 +109,7 @@ class Followers:
         self._acks.clear()
         self.epoch_offset = 0
         self._banned_until_ms.clear()
+        self._checked_ms = self._clock.now_ms
         self.revision += 1
 
     def ids(self) -> list[str]:
@@ -165,15 +179,16 @@ class Followers:
     def on_lease_request(self, sender: ClusterNode, message: Message) -> None:
         if sender is self._view.my_primary() and message.body[0] >= self._registry.highest_epoch():
             self.granted_until_ms = self._clock.now_ms + LEASE_MS
-            self._outbox.send_to(sender, Kind.LEASE_GRANT, message.body, ())
+            self._outbox.send_to(sender, Kind.LEASE_GRANT, (*message.body, self._outbox.stats.fsync_ms), ())
 
     def on_lease_grant(self, sender: ClusterNode, message: Message) -> None:
-        epoch, asked_us = message.body
+        epoch, asked_us, fsync_ms = message.body
         follower = self._followers.get(sender.id)
         if follower is not None and epoch == self._epoch:
             until_ms = asked_us / 1000 + LEASE_MS * (1 - LEASE_MARGIN)
             follower.lease_until_ms = max(follower.lease_until_ms, until_ms)
             follower.asked_since_ms = inf
+            follower.delay_ms = self._clock.now_ms - asked_us / 1000 + FSYNCS_PER_CHANGE * fsync_ms
 
     # Joining and leaving
 
@@ -185,20 +200,30 @@ class Followers:
 
     def tick(self) -> None:
         now_ms, offset = self._clock.now_ms, self._replication.sent_offset()
-        has_stalled = now_ms - self._checked_ms > self._config.node_timeout_ms / 2 + CHECK_PERIOD_MS
-        self._checked_ms = now_ms
+        stall_ms, self._checked_ms = now_ms - self._checked_ms - CHECK_PERIOD_MS, now_ms
+        has_stalled = stall_ms > self._config.node_timeout_ms / 2
+        if stall_ms > STALL_MIN_MS:  # A slow write takes the followers about as long.
+            self._excused_until_ms = max(
+                self._excused_until_ms, now_ms + min(2 * stall_ms, self._config.node_timeout_ms)
+            )
+        needs_check = False
         for node_id, follower in self._followers.items():
-            ack = self._acks.get(node_id)
-            if has_stalled or (ack is not None and ack[1] >= follower.owed_offset):
+            _, acked_offset = self._acks.get(node_id, (0, -1))
+            if acked_offset > follower.acked_offset:
+                follower.acked_offset, follower.acked_at_ms = acked_offset, now_ms
+            if has_stalled or acked_offset >= follower.owed_offset:
                 follower.owed_offset, follower.owed_since_ms = offset, now_ms
             if has_stalled:
                 follower.asked_since_ms = inf
-        if self._is_awaiting_lease() and now_ms - self._lease_asked_ms >= LEASE_REPEAT_MS:
+            needs_check |= acked_offset < offset or follower.delay_ms == inf
+        # A follower that only waits for its disk still grants a lease.
+        period_ms = LEASE_REPEAT_MS if self._is_awaiting_lease() else CHECK_PERIOD_MS if needs_check else inf
+        if now_ms - self._lease_asked_ms >= period_ms:
             self.renew_lease()
 
     def _add(self, node_id: str) -> None:
-        offset = self._replication.offset()
-        self._followers[node_id] = _Follower(offset, self._replication.sent_offset(), self._clock.now_ms)
+        sent_offset = self._replication.sent_offset()
+        self._followers[node_id] = _Follower(self._replication.offset(), sent_offset, self._clock.now_ms, sent_offset)
         self.revision += 1
 
     def on_proposed(self, sync_set: SyncSet) -> None:
@@ -222,25 +247,34 @@ class Followers:
         if node.record.shard_id != self._myself.record.shard_id:
             return False
         follower = self._followers.get(node_id)
-        if follower is None:
+        if follower is None or not self._is_slow(follower):
             return True
         is_busy = self._clock.now_ms - node.busy_at_ms < self._config.node_timeout_ms
-        if self._is_late(follower) and not (is_busy and self._needs_busy_followers()):
-            self._banned_until_ms[node_id] = self._clock.now_ms + self._config.node_timeout_ms
-            return False
-        return True
+        if (is_busy or not self._is_late(follower)) and self._needs_slow_followers():
+            return True
+        self._banned_until_ms[node_id] = self._clock.now_ms + self._config.node_timeout_ms
+        return False
 
-    def _is_late(self, follower: _Follower) -> bool:
+    def _has_waited(self, follower: _Follower, since_ms: float, timeout_ms: float) -> bool:
         # Changing the set makes the followers save, too. If that made one late, the set would change without end.
         change_ms = FSYNCS_PER_CHANGE * self._outbox.stats.fsync_ms + self._clock.round_trip_ms
-        waited_ms = self._clock.now_ms - min(follower.owed_since_ms, follower.asked_since_ms)
-        return waited_ms > self._config.absence_max_ms + change_ms
+        transfer_ms = (follower.owed_offset - follower.acked_offset) / BYTES_PER_MS
+        return self._clock.now_ms - since_ms > timeout_ms + change_ms + transfer_ms
 
-    def _needs_busy_followers(self) -> bool:
-        """Return whether writes would fail without the late followers, so that it is better to wait for a busy one."""
-        late = sum(map(self._is_late, self._followers.values()))
-        has_majority = len(self._view.nodes) - len(self._view.failed) - late > len(self._view.nodes) // 2
-        return not has_majority or len(self._followers) - late < self._config.min_sync_replicas
+    def _is_late(self, follower: _Follower) -> bool:
+        since_ms = min(follower.owed_since_ms, follower.asked_since_ms)
+        return self._has_waited(follower, since_ms, self._config.absence_max_ms)
+
+    def _is_slow(self, follower: _Follower) -> bool:
+        """Return whether a follower is silent or late."""
+        silent_since_ms = max(follower.asked_since_ms, follower.acked_at_ms, self._excused_until_ms)
+        return self._has_waited(follower, silent_since_ms, SILENCE_MS + follower.delay_ms) or self._is_late(follower)
+
+    def _needs_slow_followers(self) -> bool:
+        """Return whether writes would fail without the slow followers, so that it is better to wait for them."""
+        slow = sum(map(self._is_slow, self._followers.values()))
+        has_majority = len(self._view.nodes) - len(self._view.failed) - slow > len(self._view.nodes) // 2
+        return not has_majority or len(self._followers) - slow < self._config.min_sync_replicas
 
     def _may_join(self, node: ClusterNode) -> bool:
         ack = self._acks.get(node.id)

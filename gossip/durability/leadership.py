@@ -194,6 +194,11 @@ class Leadership:
         self.is_forced &= self._myself.is_primary
         self._set_behind(is_behind=False)
 
+    def end_epoch(self) -> None:
+        """In sync mode, commit nothing more until this leader has a later epoch."""
+        if self.chosen is not None:
+            self._step_down()
+
     def may_fail_over(self) -> bool:
         """Return whether this replica could lead after a failover without comparing copies."""
         registry = self._registry
@@ -309,6 +314,12 @@ class Leadership:
         self._enter(_Preparing(self._open_ballot(self._view.current_epoch)))
 
     def _become_proposing(self, sync_set: SyncSet) -> None:
+        known = self._registry.set_of(self._myself)
+        if known is not None and not all(sync_set.lists(node_id) for node_id, _ in known.members):
+            # The dropped node is no longer required, so the voters must be able to tell if this node loses its writes.
+            position = self._copies.position()
+            synced = position._replace(offset=min(position.offset, self._replication.durable_offset()))
+            self._records.change_self(shrink_position=synced)
         self._enter(_Proposing(self._open_ballot(sync_set.epoch), sync_set, self.chosen))
         self.followers.on_proposed(sync_set)
 
@@ -446,7 +457,8 @@ class Leadership:
             self._become_leading(proposal)
         elif ballot.is_due():
             for node in ballot.start_quorum_round():
-                self._outbox.send_to(node, Kind.SYNC_PROPOSE, (proposal.pack(), ballot.digest), ())
+                body = proposal.pack(), ballot.digest
+                self._outbox.send_to(node, Kind.SYNC_PROPOSE, body, (record_rumor(self._myself),))
 
     def on_accepted(self, sender: ClusterNode, message: Message) -> None:
         epoch, version, is_accepted, promised_epoch = message.body

@@ -353,7 +353,7 @@ class Election:
     def on_ack(self, sender: ClusterNode, message: Message) -> None:
         state = self._state
         if isinstance(state, _Asking) and message.body[0] == state.ballot.epoch and sender.id in self._view.voter_ids():
-            state.ballot.granted.add(sender.id)
+            state.ballot.add_vote(sender, has_offer=message.body[1])
             if state.ballot.is_won():
                 self.tick()
 
@@ -408,17 +408,20 @@ class Election:
         self._outbox.stats.record_election_end("won", votes, self._clock.now_ms)
         is_forced = manual is not None and manual.target_offset is None
         may_drop_tail = not is_forced and not primary.is_behind and self._yielding_since_ms == NEVER
-        self._promote(primary, epoch, votes, may_drop_tail=may_drop_tail)
+        self._promote(primary, epoch, votes, has_offer=ballot.overrides_offer, may_drop_tail=may_drop_tail)
 
-    def _promote(self, primary: ClusterNode, epoch: int, votes: int | None, *, may_drop_tail: bool) -> None:
+    def _promote(
+        self, primary: ClusterNode, epoch: int, votes: int | None, *, has_offer: bool, may_drop_tail: bool
+    ) -> None:
         self._outbox.stats.last_failover = self._build_timeline(primary, epoch, votes)
-        self._roles.promote(epoch, votes, may_drop_tail=may_drop_tail)
+        claim_epoch = epoch if has_offer or self._voter.has_offer(primary) else primary.record.claim_epoch
+        self._roles.promote(epoch, votes, claim_epoch=claim_epoch, may_drop_tail=may_drop_tail)
 
     # Manual failover
 
     def take_over(self, primary: ClusterNode) -> None:
         """Replace this replica's primary without a vote (CLUSTER FAILOVER TAKEOVER)."""
-        self._promote(primary, self._view.max_epoch() + 1, None, may_drop_tail=False)
+        self._promote(primary, self._view.max_epoch() + 1, None, has_offer=False, may_drop_tail=False)
 
     def start_manual(self, *, force: bool) -> None:
         """Start CLUSTER FAILOVER on this replica. With `force`, the primary is not asked to pause writes."""

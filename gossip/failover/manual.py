@@ -130,7 +130,7 @@ class FailoverPause:
             self._outbox.emit(PauseWrites(self.deadline_ms(), is_final=True))
         offset = self._replication.offset()
         # A demotion would disconnect the clients whose replies are still waiting for a commit.
-        if self._leadership.followers.acknowledged_offset(offset) == offset and self._replication.is_synced():
+        if self._leadership.followers.acknowledged_offset(offset) == offset == self._replication.durable_offset():
             self._outbox.send_to(sender, Kind.MF_OFFSET, (nonce, offset, self._myself.config_epoch))
 
     def _is_busy_with_other_replica(self, replica: ClusterNode) -> bool:

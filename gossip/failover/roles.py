@@ -144,6 +144,7 @@ class Roles:
             flags=self._myself.record.flags & ~BEHIND,
             promotion_epoch=0,
             final_position=NO_DATA,
+            shrink_position=NO_DATA,
         )
         if self._slot_map.expire_hints(
             inf, self._view.nodes.values()
@@ -152,7 +153,7 @@ class Roles:
         self._leadership.on_role_changed()
         self.follow_primary()
 
-    def promote(self, epoch: int, votes: int | None, *, may_drop_tail: bool) -> None:
+    def promote(self, epoch: int, votes: int | None, *, claim_epoch: int, may_drop_tail: bool) -> None:
         """Take over the primary's slots under `epoch`. `votes` is None for CLUSTER FAILOVER TAKEOVER."""
         primary = self._view.my_primary()
         assert primary is not None and epoch > primary.config_epoch
@@ -160,9 +161,13 @@ class Roles:
         self._view.current_epoch = max(self._view.current_epoch, epoch)
         self._on_role_changing()
         self.become_primary(primary.id)
-        shard_id = primary.record.shard_id
         self._records.change_self(
-            primary_id="", shard_id=shard_id, slots=primary.owned, config_epoch=epoch, promotion_epoch=epoch
+            primary_id="",
+            shard_id=primary.record.shard_id,
+            slots=primary.owned,
+            config_epoch=epoch,
+            claim_age=epoch - claim_epoch,
+            promotion_epoch=epoch,
         )
         self._leadership.on_role_changed(
             is_recovering=not self._leadership.may_fail_over(), may_drop_tail=may_drop_tail
@@ -195,8 +200,8 @@ class Roles:
 
     def _resume_as_primary(self, record: NodeRecord) -> bool:
         mine = self._myself.record
-        differs = record.slots != mine.slots or record.final_position > mine.final_position
-        is_later = differs and record.version > mine.version
+        has_come_further = record.final_position > mine.final_position or record.shrink_position > mine.shrink_position
+        is_later = (record.slots != mine.slots or has_come_further) and record.version > mine.version
         if self._myself.is_primary and (record.config_epoch, is_later) <= (mine.config_epoch, False):
             return False
         self._outbox.log(
@@ -212,8 +217,10 @@ class Roles:
             shard_id=record.shard_id,
             slots=record.slots,
             config_epoch=record.config_epoch,
+            claim_age=record.claim_age,
             promotion_epoch=record.promotion_epoch,
             final_position=record.final_position,
+            shrink_position=record.shrink_position,
         )
         self._copies.check_final_position()
         drop_moves(self._slot_map.importing, self._myself.owned)
@@ -236,14 +243,17 @@ class Roles:
         """Announce that this node is about to exit, or withdraw that.
 
         A primary publishes its final position, which its disk or a replica must have. A replica leaves the in-sync set.
-        A primary with damaged files keeps the final position that its good files had reached.
+        A recovering primary may lack writes, so it keeps the final position of its last shutdown.
         """
-        if self._myself.is_stopped != is_stopped and not (self._myself.is_primary and self._copies.is_damaged()):
-            position = self._copies.position() if is_stopped and self._view.is_serving() else NO_DATA
-            self._records.change_self(flags=self._myself.record.flags ^ STOPPED, final_position=position)
-            for node in self._view.nodes.values():  # An election could overtake the rumor.
-                if node is not self._myself:
-                    self._outbox.send_to(node, Kind.GOSSIP, (), (record_rumor(self._myself),))
+        if self._myself.is_stopped == is_stopped or (is_stopped and self._leadership.is_recovering):
+            return
+        position = self._copies.position() if is_stopped and self._view.is_serving() else NO_DATA
+        self._records.change_self(flags=self._myself.record.flags ^ STOPPED, final_position=position)
+        for node in self._view.nodes.values():  # An election could overtake the rumor.
+            if node is not self._myself:
+                self._outbox.send_to(node, Kind.GOSSIP, (), (record_rumor(self._myself),))
+        if not is_stopped:
+            self._leadership.end_epoch()  # Some nodes may go on taking that position for the end of the epoch.
 
     def _follow_lost_slots(self, primary: ClusterNode) -> bool:
         """Follow the new owner if `primary` has lost all its slots, and return whether that happened.

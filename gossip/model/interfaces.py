@@ -36,9 +36,9 @@ class LocalReplication(ABC):
         """Return how much of the stream the replicas can have. The rest waits for this node's disk."""
         return self.offset()
 
-    def is_synced(self) -> bool:
-        """Return whether no reply is waiting for this node's disk."""
-        return True
+    def durable_offset(self) -> int:
+        """Return how much of the stream is as durable as this node's `appendfsync` demands before a reply."""
+        return self.offset()
 
     @abstractmethod
     def position(self) -> tuple[str, int, int, int]:

@@ -45,8 +45,7 @@ STOPPED: Final = 16
 
 VERSION_EPOCH_SHIFT: Final = 28
 VERSION_EPOCH_MAX: Final = 1 << 32
-VERSION_MAJOR_STEP: Final = 1 << 10
-VERSION_UNCONFIRMED_STEP: Final = 1 << 5
+VERSION_POSITION_STEP: Final = 1 << 10
 
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 """The exceptions that msgpack raises for invalid input."""
@@ -63,8 +62,10 @@ DEFAULT_PRIORITY = 100
 
 _FIELD_TYPES = (
     bytes, int, str, int, int, str, str, bytes, bytes, int, bytes, int, int, int, int, str, int, int, int, int,
-    int, int, int, int, int, int, int,
+    int, int, int, int, int, int, int, int, int, int, int,
 )  # fmt: skip
+_OMITTED_FIELDS: Final = [0, 0, 0, 0]
+"""The last fields, which protocol 10 lacks. A record has one encoding, so it leaves them out while they are zero."""
 
 
 class Removal(NamedTuple):
@@ -131,6 +132,8 @@ class NodeRecord:
         catalog: The version of the catalog on its disk.
         generation: How often it has given up its votes on the catalog. Each time, it counts as a new member.
         protocol: The protocol version of its process, or 0 if the record was loaded from nodes.conf.
+        claim_age: By how much elections and other votes have raised the config epoch above `claim_epoch`.
+        shrink_position: How far this primary's disk had come when it last dropped a node from the in-sync set.
         extras: The fields that later versions append. Every node relays them, so that the digests agree.
     """
 
@@ -155,6 +158,8 @@ class NodeRecord:
     catalog: CatalogStamp = NO_CATALOG
     generation: int = 0
     protocol: int = 0
+    claim_age: int = 0
+    shrink_position: Position = NO_DATA
     extras: tuple[Any, ...] = field(default=(), hash=False)
     # Not cached_property, which mypyc compiles as an ordinary property without a cache.
     address: Address | None = field(init=False, repr=False, compare=False)
@@ -178,11 +183,17 @@ class NodeRecord:
             object.__setattr__(self, "_packed", self._pack())
         return self._packed
 
+    @property
+    def claim_epoch(self) -> int:
+        """The config epoch under which this primary's shard last took slots, or took them back. See `slot_map`."""
+        return self.config_epoch - self.claim_age
+
     def client_port(self, tls: bool) -> int:
         """Return the TLS or plaintext client port, or 0 if there is none."""
         return self.tls_port if tls else self.port
 
     def _pack(self) -> bytes:
+        last = [self.claim_age, *self.shrink_position, *self.extras]
         data: bytes = pack(
             [
                 bytes.fromhex(self.id),
@@ -206,7 +217,7 @@ class NodeRecord:
                 *self.catalog,
                 self.generation,
                 self.protocol,
-                *self.extras,
+                *([] if last == _OMITTED_FIELDS else last),
             ]
         )
         return data
@@ -236,7 +247,7 @@ def first_version(config_epoch: int) -> int:
     """Return the lowest version of a record with this config epoch.
 
     A node that restarts from an older nodes.conf reuses versions, and must not overtake a later claim of its own before
-    it hears of it. So versions jump with each epoch, and by VERSION_MAJOR_STEP with each change of slots or shutdown.
+    it hears of it. So versions jump with each epoch, and by VERSION_POSITION_STEP with each position that it publishes.
     """
     return min(config_epoch, VERSION_EPOCH_MAX) << VERSION_EPOCH_SHIFT
 
@@ -281,6 +292,8 @@ def _unpack_record(data: bytes) -> NodeRecord:
         fields: Any = msgpack.unpackb(data)
     except UNPACK_ERRORS:
         raise Dropped("malformed") from None
+    if isinstance(fields, list) and len(fields) + len(_OMITTED_FIELDS) == len(_FIELD_TYPES):
+        fields += _OMITTED_FIELDS
     if not isinstance(fields, list) or len(fields) < len(_FIELD_TYPES):
         raise Dropped("malformed")
     for value, kind in zip(fields, _FIELD_TYPES, strict=False):
@@ -297,7 +310,8 @@ def _unpack_record(data: bytes) -> NodeRecord:
     return NodeRecord(
         node_id.hex(), version, ip, port, bus_port, hostname, nodename, shard.hex(), primary.hex(), epoch,
         slot_set.decode(slots), flags, priority, boot, tls_port, zone, promotion_epoch, Position(*rest[6:9]),
-        CatalogStamp(*rest[9:14]), rest[14], rest[15], _check_extras(tuple(rest[16:])),
+        CatalogStamp(*rest[9:14]), rest[14], rest[15], rest[16], Position(*rest[17:20]),
+        _check_extras(tuple(rest[20:])),
     )  # fmt: skip
 
 

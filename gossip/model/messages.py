@@ -92,7 +92,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.REPORT: (bytes, int, int),  # subject, its version, Evidence
     # election epoch, primary, epoch of its slots, digest of the slots, manual
     Kind.AUTH_REQUEST: (int, bytes, int, int, bool, int),
-    Kind.AUTH_ACK: (int,),  # epoch
+    Kind.AUTH_ACK: (int, bool),  # epoch, whether the voter knows an open offer of the slots
     Kind.AUTH_NACK: (int, int, bool),  # epoch, the voter's epoch floor, whether the slots differ
     Kind.MF_START: (int,),  # nonce
     Kind.MF_OFFSET: (int, int, int),  # nonce, the primary's offset while paused, its configEpoch
@@ -110,14 +110,15 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.CLAIM_REQUEST: (int, int, int),  # configEpoch, digest of the sender's slots, digest of the members
     Kind.CLAIM_ANSWER: (int, int, bool),  # configEpoch, digest of the slots, confirmed
     Kind.LEASE_REQUEST: (int, int),  # epoch, the sender's clock in microseconds
-    Kind.LEASE_GRANT: (int, int),  # the same
+    Kind.LEASE_GRANT: (int, int, int),  # the same, and how many milliseconds the sender's fsyncs take
     Kind.KEYS_REQUEST: (int, int),  # slot or 16384 for all, nonce
     Kind.KEYS_ANSWER: (int, int, int, bool),  # slot, nonce, number of keys, migrating to a third shard
     # promised epoch, whether the recipient has that promise, digest of the members, their changes, CatalogStamp
     Kind.CATALOG_VOTE: (int, bool, int, int, int, int, int, int, int),
     Kind.CATALOG_REQUEST: (int, bool, int, int, int, int, int, int, int, int),  # the same, and an epoch or 0
 }
-
+_ADDED_FIELDS: Final[dict[int, tuple[Any, ...]]] = {Kind.AUTH_ACK: (True,), Kind.LEASE_GRANT: (0,)}
+"""The defaults for the last fields of a body, which protocol 10 lacks."""
 
 EPOCH_FIELDS: Final[dict[int, int]] = {
     Kind.AUTH_REQUEST: 0,
@@ -299,6 +300,8 @@ def decode(data: bytes, keyring: Keyring) -> Message:
         raise Dropped("malformed")
     if kind not in BODIES:
         kind = int(Kind.GOSSIP)  # Its header and its rumors still count.
+    if len(body) < len(BODIES[kind]):
+        body += _ADDED_FIELDS.get(kind, ())
     body = _take_fields(body, BODIES[kind])
     status = CopyStatus(*_take_fields(copy, _COPY_TYPES)) if copy else None
     if status is not None and status.offset > COUNTER_MAX:

@@ -1,10 +1,10 @@
 """Render CLUSTER NODES, and render and parse nodes.conf, in Redis's format.
 
 State that Redis's format has no field for goes into the `vars` line, where Redis skips unknown variables: `versions`,
-`witnesses`, `learners`, `zones`, `promotions`, `finalPositions` and `generations` (see `NodeRecord`), `offers` (see
-`slot_handoff`), `durability`, `inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`),
-`catalogVote`, `cededEpoch` (`Voter.saved_offer_epoch`), `successorVotes` (see `SuccessorVotes`) and `wholeDatabases`
-(the epoch and bitmap of unsharded databases).
+`witnesses`, `learners`, the record fields in `_FIELDS_IN_VARS`, `offers` (see `slot_handoff`), `durability`,
+`inSyncSets` and `promises` (see `state.registry`), `removals` (see `Removal`), `catalogVote`, `cededEpoch`
+(`Voter.saved_offer_epoch`), `successorVotes` (see `SuccessorVotes`) and `wholeDatabases` (the epoch and bitmap of
+unsharded databases).
 `minProtocol` is the file's version: the oldest protocol version that may start from this node's files.
 The last one, `checksum`, is the CRC-32 of everything before it.
 """
@@ -46,6 +46,8 @@ _FIELDS_IN_VARS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "zones": ("zone", str),
     "promotions": ("promotion_epoch", int),
     "finalPositions": ("final_position", parse_position),
+    "shrinkPositions": ("shrink_position", parse_position),
+    "claimAges": ("claim_age", int),
     "generations": ("generation", int),
 }
 """The record field that each variable lists by node ID, and its parser."""

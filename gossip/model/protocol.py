@@ -2,7 +2,7 @@
 
 from typing import Final
 
-PROTOCOL_VERSION: Final = 10
+PROTOCOL_VERSION: Final = 11
 """A release raises this by at most one."""
 PROTOCOL_VERSION_MIN: Final = 10
 """The oldest version that this one works with, and that can start from its files."""

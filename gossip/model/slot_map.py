@@ -1,8 +1,11 @@
 """The mapping from slots to their owners.
 
-A slot belongs to the claimant with the highest config epoch, and ties go to the smaller ID. Nodes with the same records
-therefore have the same map. The only exception is a *hint*: CLUSTER SETSLOT or DELSLOTS overrides the records for a
-short time, in which the owner's own announcement should arrive.
+Within a shard, the claimant with the highest config epoch gets a slot. Between shards, the highest *claim epoch* does.
+An election raises only the config epoch, so it never wins a slot from another shard, even if its voters have forgotten
+that the slot has moved. Ties go to the higher config epoch, and then to the smaller ID.
+
+Nodes with the same records therefore have the same map. The only exception is a *hint*: CLUSTER SETSLOT or DELSLOTS
+overrides the records for a short time, in which the owner's own announcement should arrive.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -51,27 +54,24 @@ class SlotMap:
         migrating = {slot: OpenSlot(False, node.id) for slot, node in self.migrating.items()}
         return migrating | {slot: OpenSlot(True, node.id) for slot, node in self.importing.items()}
 
-    def update(self, node: ClusterNode, nodes: Iterable[ClusterNode]) -> int:
+    def update(self, node: ClusterNode, nodes: Iterable[ClusterNode], claimed_before: int = 0) -> int:
         """Apply a new record of `node`, and return the slots whose owner changed. `nodes` are all members.
 
-        A hint survives a new record of the hinted owner or of this node.
+        A hint survives a new record of the hinted owner, of this node, or of a node with a weaker claim.
         """
         claims = node.record.slots if node.is_primary else 0
-        if claims == node.owned:
+        if claims == node.owned == claimed_before:
             return 0
-        given_up = node.owned & ~claims
-        contested = claims & ~node.owned
-        if self.hints:
-            hinted = self.hinted_slots()
-            given_up &= ~hinted
-            if node is self.myself:
-                contested &= ~hinted
-        won = contested & self.unassigned
-        for owner in self.owners_of(contested & ~won):
-            if beats(node, owner):
-                won |= contested & owner.owned
+        disputed = (claims ^ node.owned) | (claimed_before & ~claims)
+        won = claims & self.unassigned
+        if hinted := self.hinted_slots() & disputed:
+            disputed &= ~hinted
+            for owner in self.owners_of(hinted & claims) if node is not self.myself else ():
+                if _rank(node) < _rank(owner):
+                    won |= hinted & claims & owner.owned
         self.assign(won, node)
-        return won | (self.recompute(given_up, nodes) if given_up else 0)
+        disputed &= ~won & ~self.unassigned
+        return won | (self.recompute(disputed, nodes) if disputed else 0)
 
     def recompute(self, slots: int, nodes: Iterable[ClusterNode]) -> int:
         """Give each of `slots` to its strongest claimant, if any, and return those whose owner changed."""
@@ -182,15 +182,17 @@ def drop_moves(moves: dict[int, ClusterNode], slots: int) -> bool:
 def _strongest_claims(slots: int, nodes: Iterable[ClusterNode]) -> dict[ClusterNode, int]:
     """Divide `slots` among their strongest claimants."""
     claimants = [node for node in nodes if node.is_primary and node.record.slots & slots]
+    by_shard: dict[str, int] = {}
     claims = {}
     for node in sorted(claimants, key=lambda node: (-node.config_epoch, node.id)):
-        claims[node] = node.record.slots & slots
+        taken = by_shard.get(node.record.shard_id, 0)
+        claims[node], by_shard[node.record.shard_id] = node.record.slots & ~taken, node.record.slots | taken
+    for node in sorted(claimants, key=_rank):
+        claims[node] &= slots
         slots &= ~claims[node]
     return claims
 
 
-def beats(claimant: ClusterNode, owner: ClusterNode) -> bool:
-    """Return whether the claim of `claimant` is stronger than that of `owner`."""
-    if claimant.config_epoch != owner.config_epoch:
-        return claimant.config_epoch > owner.config_epoch
-    return claimant.id < owner.id
+def _rank(node: ClusterNode) -> tuple[int, int, str]:
+    """Order the claimants of different shards, the strongest first."""
+    return -node.record.claim_epoch, -node.config_epoch, node.id

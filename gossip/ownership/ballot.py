@@ -24,6 +24,7 @@ class Ballot:
     Attributes:
         quorum: Returns how many votes it takes to win, which changes with the members.
         digest: A hash of the slots or the members that the votes depend on. They are void if those change.
+        overrides_offer: Whether a voter knows that another shard may have claimed some of the slots unannounced.
     """
 
     def __init__(self, clock: Clock, view: ClusterView, epoch: int, quorum: Callable[[], int], digest: int = 0) -> None:
@@ -34,8 +35,14 @@ class Ballot:
         self.digest = digest
         self.granted: set[str] = set()
         self.refused: set[str] = set()
+        self.overrides_offer = False
         self.rounds = 0
         self.started_at_ms = self.repeat_at_ms = clock.now_ms
+
+    def add_vote(self, voter: ClusterNode, *, has_offer: bool) -> None:
+        """Count a vote for an epoch under which a primary's slots will be claimed."""
+        self.granted.add(voter.id)
+        self.overrides_offer |= has_offer
 
     def count_votes(self) -> int:
         """Return how many of the current voters have granted the request.

@@ -49,10 +49,11 @@ class ConfigEpoch:
 
     def renew_epoch(self) -> bool:
         """Try to take a new config epoch, which overrides unannounced claims. Repeat the call until it returns True."""
-        epoch = self._reservation.request_epoch(self._myself)
-        if epoch:
-            self.raise_epoch(epoch)
-        return epoch != 0
+        ballot = self._reservation.request_ballot(self._myself)
+        if ballot is not None:
+            claim_epoch = ballot.epoch if ballot.overrides_offer else self._myself.record.claim_epoch
+            self.raise_epoch(ballot.epoch, claim_age=ballot.epoch - claim_epoch)
+        return ballot is not None
 
     def request_claim_epoch(self, slots: int) -> int:
         """Return a new epoch that beats all claims on `slots`, or 0 if there is none yet. Repeat the call then.
@@ -67,13 +68,12 @@ class ConfigEpoch:
         claimants = (node for node in self._view.nodes.values() if node.record.slots & slots)
         return epoch if all(node.config_epoch < epoch for node in claimants) else 0
 
-    def raise_epoch(self, epoch: int, claimed: int = 0) -> None:
+    def raise_epoch(self, epoch: int, claimed: int = 0, *, claim_age: int = 0) -> None:
         """Announce this primary's slots, plus the `claimed` ones, under a new config epoch.
 
         Slots given away with CLUSTER SETSLOT are left out, because the new epoch would take them back.
         """
         self._view.current_epoch = max(self._view.current_epoch, epoch)
-        self._records.change_self(
-            config_epoch=epoch, slots=self._myself.record.slots & ~self._slot_map.reassigned_slots() | claimed
-        )
+        slots = self._myself.record.slots & ~self._slot_map.reassigned_slots() | claimed
+        self._records.change_self(config_epoch=epoch, claim_age=claim_age, slots=slots)
         self._handoff.advance()

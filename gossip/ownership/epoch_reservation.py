@@ -43,9 +43,14 @@ class EpochReservation:
         self._not_before_ms = 0.0
 
     def request_epoch(self, node: ClusterNode) -> int:
-        """Return a reserved epoch for `node`, which is this primary or a migration target, or 0 if none is ready.
+        """Return the epoch of `request_ballot`, or 0."""
+        ballot = self.request_ballot(node)
+        return 0 if ballot is None else ballot.epoch
 
-        Poll at least every 200 ms and after `EpochReserved`. Each epoch is returned once. Its voters knew of no
+    def request_ballot(self, node: ClusterNode) -> Ballot | None:
+        """Return a won ballot for `node`, which is this primary or a migration target, or None if none is ready.
+
+        Poll at least every 200 ms and after `EpochReserved`. Each ballot is returned once. Its voters knew of no
         competing claim on this node's slots.
         """
         self._ballots = {user: ballot for user, ballot in self._ballots.items() if self._is_useful(user, ballot)}
@@ -53,21 +58,22 @@ class EpochReservation:
         ballot = self._ballots.get(node)
         if ballot is None:
             if self._clock.now_ms < self._not_before_ms:
-                return 0
+                return None
             ballot = self._begin(node)
         elif ballot.is_due():
             self._ask(node, ballot)
         if not ballot.is_won():
-            return 0
+            return None
         del self._ballots[node]
         self._attempts = 0
-        return ballot.epoch
+        ballot.overrides_offer |= self._voter.has_offer(self._myself)
+        return ballot
 
     def _is_useful(self, node: ClusterNode, ballot: Ballot) -> bool:
         """Return whether a ballot is recent, and its epoch is above all that `node` has to override."""
         floor = max(node.config_epoch, self._myself.config_epoch)
         if node is self._myself:
-            floor = max(floor, self._voter.granted_epoch, self._handoff.offered_epoch())
+            floor = max(floor, self._voter.granted_epoch, self._handoff.offered_epoch(node))
         return ballot.epoch > floor and not self._clock.has_waited(ballot.started_at_ms, RESERVATION_MS)
 
     def _drop_if_lost(self, node: ClusterNode) -> None:
@@ -111,7 +117,7 @@ class EpochReservation:
         """Count a vote."""
         ballot = self._ballot(message.body[0])
         if ballot is not None:
-            ballot.granted.add(sender.id)
+            ballot.add_vote(sender, has_offer=message.body[1])
             if ballot.is_won():
                 self._outbox.emit(EpochReserved())
 

@@ -6,7 +6,8 @@ of no claim.
 
 The target can crash with a claim that is only on its disk. A successor would not inherit those slots and would delete
 the imported keys, and the claim would win when the target returned. Voters therefore save each reserved epoch as
-an *offer*, and replace a failed target only once they have seen its claim or an epoch that overrides it.
+an *offer*, and replace a failed target only once they have seen its claim or an epoch that overrides it. A new epoch in
+the source's shard overrides the claim only if one of its voters reports the offer. Every majority has such a voter.
 """
 
 from collections.abc import Callable
@@ -99,10 +100,9 @@ class SlotHandoff:
         """
         return self._registry.is_sync and self._has_offer(primary)
 
-    def offered_epoch(self) -> int:
-        """Return the highest epoch under which a target may still claim slots of this node, or 0."""
-        myself = self._myself
-        return max((offer.epoch for (source, _), offer in self._offers.items() if source is myself), default=0)
+    def offered_epoch(self, primary: ClusterNode) -> int:
+        """Return the highest epoch under which a target may still claim slots of `primary`, or 0."""
+        return max((offer.epoch for (source, _), offer in self._offers.items() if source is primary), default=0)
 
     def blocks_failover(self) -> bool:
         """Return whether a target is waiting to be replaced until this node overrides its offer with a later epoch."""

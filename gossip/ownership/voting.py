@@ -79,6 +79,11 @@ class Voter:
         """An epoch under which another node may have taken this primary's slots without announcing it."""
         return max(self.saved_offer_epoch, self.successors.open_epoch)
 
+    def has_offer(self, primary: ClusterNode) -> bool:
+        """Return whether the target of a handoff may have claimed slots of `primary` without announcing it."""
+        saved_epoch = self.saved_offer_epoch if primary is self._myself else 0
+        return max(saved_epoch, self._handoff.offered_epoch(primary)) > primary.config_epoch
+
     def can_vote(self) -> bool:
         """Return whether this node is a voter and knows in which epochs it may have voted."""
         self.update()
@@ -153,8 +158,9 @@ class Voter:
             return
         # A winner that has not heard of sync mode would start its epoch without checking the in-sync set.
         mode = (self._registry.mode_rumor(),) if self._registry.is_sync else None
+        vote = epoch, primary is not None and self.has_offer(primary)
         if self.voted_for(epoch) == sender.id:
-            self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,), mode)
+            self._outbox.send_to(sender, Kind.AUTH_ACK, vote, mode)
             return
         if not self._agrees(sender, primary, slots_epoch, claim):
             rumors = slot_rumors(self._view, primary) if primary is not None else ()
@@ -167,7 +173,7 @@ class Voter:
             return
         self.successors.record(sender.id, primary, epoch)
         self.vote_for_replica(epoch, sender, primary)
-        self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,), mode)
+        self._outbox.send_to(sender, Kind.AUTH_ACK, vote, mode)
         self._outbox.log("notice", f"Failover auth granted to {sender.label} for epoch {epoch}")
 
     def _agrees(self, sender: ClusterNode, primary: ClusterNode | None, slots_epoch: int, claim: int) -> bool:
@@ -218,7 +224,7 @@ class Voter:
         recorded = self._view.slot_map.owned_without_hints(self._view.nodes.values())[sender]
         agreed = claim in map(slots_digest, (sender.owned, recorded))
         if self.voted_for(epoch) == sender.id or (agreed and self.reserve(epoch, sender, target)):
-            self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch,))
+            self._outbox.send_to(sender, Kind.AUTH_ACK, (epoch, self.has_offer(sender)))
         else:
             rumors = None if agreed else slot_rumors(self._view, sender)
             self._outbox.send_to(sender, Kind.AUTH_NACK, (epoch, self._floor, not agreed), rumors)

@@ -223,7 +223,13 @@ class Copies:
         # 1. A shard with persistence crashes. 2. Its primary returns first, on a new disk. It must not lead empty.
         return self._replication.is_persistent() and self._myself.owned != 0 and self.position() == NO_DATA
 
-    # Sync mode: a member of the in-sync set is intact until it restarts.
+    # Sync mode: a member of the in-sync set is intact until it restarts, or if it has reached the end of the epoch.
+
+    def _has_whole_epoch(self, copy: Copy, known: SyncSet) -> bool:
+        """Return whether the last leader has shut down cleanly, and `copy` has all that it wrote."""
+        leader = self._view.nodes.get(known.leader_id)
+        final = leader.record.final_position if leader is not None else NO_DATA
+        return NO_DATA < final <= (copy.position or NO_DATA) and final.epoch >= known.epoch and copy.is_healthy
 
     def _sync_after_failure(self, reports: _Reports, primary: ClusterNode, known: SyncSet) -> Iterator[Copy]:
         """Require the members of the in-sync set, and let only a member lead.
@@ -232,7 +238,8 @@ class Copies:
         """
         for node, copy in reports.items():
             can_lead = copy.can_lead and _is_live_replica(node, primary) and known.lists(node.id)
-            yield replace(copy, can_lead=can_lead, is_required=known.lists(node.id))
+            is_intact = copy.is_intact or self._has_whole_epoch(copy, known)
+            yield replace(copy, can_lead=can_lead, is_intact=is_intact, is_required=known.lists(node.id))
 
     def _sync_before_leading(
         self, reports: _Reports, asked_at_ms: float, known: SyncSet, promised: Container[str]
@@ -242,9 +249,10 @@ class Copies:
         After a crash of the whole shard, any member may be the only node whose disk has kept a write. If this primary
         knows that it has lost data, the other nodes have no deadline either.
         """
-        # Replicas leave the set when the whole shard shuts down, and may have what this node has lost since.
-        final, is_damaged = self._myself.record.final_position, self.is_damaged()
-        has_lost_data = self.position() < final or self._has_lost_its_files()
+        # 1. A drops its dead replica B from the set. 2. A returns on an older volume. 3. Only B has the writes.
+        record, is_damaged = self._myself.record, self.is_damaged()
+        final = record.final_position
+        has_lost_data = self.position() < max(final, record.shrink_position) or self._has_lost_its_files()
         if is_damaged and final > NO_DATA:
             # The right files have reached the final position. A copy below it may be from the same wrong volume.
             reports[self._myself] = replace(reports[self._myself], position=final)
@@ -254,7 +262,8 @@ class Copies:
             if known.lists(node.id):
                 # A member counts as reported only once it has promised to support no earlier leader.
                 position = copy.position if node is self._myself or node.id in promised else None
-                yield replace(copy, position=position, is_required=True, is_expected=is_expected)
+                is_intact = copy.is_intact or self._has_whole_epoch(copy, known)
+                yield replace(copy, position=position, is_intact=is_intact, is_required=True, is_expected=is_expected)
             else:
                 is_required = node is self._myself or is_in_time or has_lost_data
                 # The final position covers all writes only if this primary has not led since.

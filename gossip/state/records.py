@@ -8,8 +8,7 @@ from ..model.effects import CatalogsChanged, DropCatalog, SlotMapChanged
 from ..model.member import (
     COUNTER_STEP_MAX,
     NO_CATALOG,
-    VERSION_MAJOR_STEP,
-    VERSION_UNCONFIRMED_STEP,
+    VERSION_POSITION_STEP,
     ClusterNode,
     NodeRecord,
     check_step,
@@ -17,6 +16,7 @@ from ..model.member import (
     unpack_record,
 )
 from ..model.messages import MEET_RECORD_MAX_BYTES
+from ..model.position import NO_DATA
 from ..model.slot_map import drop_moves
 from ..model.view import ClusterView
 from .clock import Clock
@@ -27,17 +27,13 @@ from .registry import Registry
 class Records:
     """Keeps the indexes, the digest and the slot map in step with the records."""
 
-    def __init__(
-        self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry, *, has_restarted: bool
-    ) -> None:
+    def __init__(self, clock: Clock, view: ClusterView, outbox: Outbox, registry: Registry) -> None:
         self._clock = clock
         self._view = view
         self._outbox = outbox
         self._registry = registry
         self._myself = view.myself
         self._slot_map = view.slot_map
-        self._loaded_version = self._myself.record.version if has_restarted else None
-        """The version that this process started with, until a majority confirms that no later one exists."""
         self._history = SlotChanges(self._myself.record)
         self._myself.delta = self._history.delta(self._myself.record)
 
@@ -82,36 +78,31 @@ class Records:
             self._registry.on_shard_changed(node, before.shard_id)
         if record.boot:
             node.switch_boot(record.boot)
-        return self._slot_map.update(node, self._view.nodes.values())
+        return self._slot_map.update(node, self._view.nodes.values(), before.slots)
 
     def change_self(self, **fields: Any) -> int:
-        """Update, save and announce this node's record, and return the slots whose owner changed."""
-        # 1. A releases a slot, and B adds it. 2. A restarts from an older nodes.conf, and loses its other slots to its
-        # successor. 3. If that change overtook the release, A would take the slot back, and delete B's keys.
-        major_step = VERSION_MAJOR_STEP if self._loaded_version is None else VERSION_UNCONFIRMED_STEP
-        is_major = "slots" in fields or "final_position" in fields
-        version = self._myself.record.version + (major_step if is_major else 1)
-        fields["version"] = max(fields.get("version", version), first_version(fields.get("config_epoch", 0)))
-        given_up = self._myself.record.slots & ~fields.get("slots", self._myself.record.slots)
+        """Update, save and announce this node's record, and return the slots whose owner changed.
+
+        A new config epoch or a new slot also raises the claim epoch, unless the caller passes `claim_age`.
+        """
+        before = self._myself.record
+        slots = fields.get("slots", before.slots)
+        if "config_epoch" in fields or slots & ~before.slots:
+            fields.setdefault("claim_age", 0)
+        has_position = any(fields.get(name, NO_DATA) != NO_DATA for name in ("final_position", "shrink_position"))
+        version = fields.get("version", before.version + (VERSION_POSITION_STEP if has_position else 1))
+        fields["version"] = max(version, first_version(fields.get("config_epoch", 0)))
         # Epochs, roles and slots must survive a power cut. Otherwise the node could serve a slot whose keys have moved
         # away, or give up a new slot to its previous owner's old claim. Other changes only need to survive the process.
         self._outbox.persist(durable="config_epoch" in fields or "primary_id" in fields or "slots" in fields)
-        before = self._myself.record
         changed = self.replace_record(self._myself, replace(before, **fields))
         self._history.record_change(before, self._myself.record)
         self._myself.delta = self._history.delta(self._myself.record)
         self._outbox.announce(self._myself, origin=True)
-        has_ended_migration = drop_moves(self._slot_map.migrating, given_up)
+        has_ended_migration = drop_moves(self._slot_map.migrating, before.slots & ~slots)
         if changed or has_ended_migration:
             self._outbox.emit(SlotMapChanged())
         return changed
-
-    def on_confirmed(self) -> None:
-        """Make up for the major step that this process has put off since its start, if any."""
-        loaded, self._loaded_version = self._loaded_version, None
-        version = self._myself.record.version
-        if loaded is not None and VERSION_UNCONFIRMED_STEP <= version - loaded < VERSION_MAJOR_STEP:
-            self.change_self(version=version + VERSION_MAJOR_STEP)
 
     def observe_epoch(self, epoch: int) -> None:
         """Raise the current epoch towards that of a datagram."""

@@ -293,6 +293,9 @@ class Durability:
     def is_member(self, node_id: str) -> bool:
         return node_id in self._core.nodes
 
+    def is_follower(self, node_id: str) -> bool:
+        return node_id in self._core.leadership.followers.ids()
+
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:
             with CORE_SECTION:

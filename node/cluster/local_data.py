@@ -40,8 +40,8 @@ class LocalData(LocalReplication):
     def sent_offset(self) -> int:
         return self._replication.primary.sendable_offset
 
-    def is_synced(self) -> bool:
-        return self._replication.append_only.durable_offset() == self.offset()
+    def durable_offset(self) -> int:
+        return self._replication.append_only.durable_offset()
 
     def position(self) -> tuple[str, int, int, int]:
         return self._journal.epoch.position(self.offset())

@@ -103,10 +103,16 @@ class PrimarySide:
         if self.full_sync is not None:
             self.full_sync.on_drained()
 
-    def unsent_bytes(self, client: Client) -> int:
-        """Return how much of the stream has not been sent to a replica yet."""
-        link = self.links.get(client)
-        return link.unsent_bytes(self.backlog) if link is not None and self.backlog is not None else 0
+    def excess_bytes(self, client: Client) -> int:
+        """Return how much of a replica's unsent stream counts against its `client-output-buffer-limit`.
+
+        A replica that writes wait for has room for the largest request as well. It is dropped soon if it lags.
+        """
+        link, shard = self.links.get(client), self._replication.hooks.shard
+        if link is None or self.backlog is None:
+            return 0
+        room_bytes = self._config.client_query_buffer_limit if shard and shard.is_follower(link.node_id) else 0
+        return int(link.unsent_bytes(self.backlog) - room_bytes)
 
     @property
     def buffered_bytes(self) -> int:

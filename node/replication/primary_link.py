@@ -104,8 +104,8 @@ class _Order(enum.Enum):
     OPERATOR = enum.auto()
 
 
-_HARMLESS_ERRORS = ("NOAUTH", "NOPERM", "ERR operation not permitted", Conflict.BEHIND)
-"""The errors that do not end the handshake if PING gets them."""
+_HARMLESS_ERRORS = ("NOAUTH", "NOPERM", "ERR operation not permitted", "MISCONF", Conflict.BEHIND)
+"""The errors that do not end the handshake if PING gets them. A primary with a full disk needs a replica most."""
 _DISCONNECT_MESSAGES = {
     DisconnectReason.UNREACHABLE: "Unable to connect to MASTER",
     DisconnectReason.AUTH_FAILED: "Unable to AUTH to MASTER",
@@ -517,7 +517,9 @@ class PrimaryLink(Owner):
             durable = self._replication.append_only.durable_offset()
             if (is_reading := self._journal.offset - durable <= UNSYNCED_MAX_BYTES) != self._connection.reading:
                 self._set_reading(is_reading)
-            if self._acknowledged_offset < min(durable, self._owed_offset) or self._has_reported_wait:
+            is_saving = self._replication.persistence.is_save_pending
+            has_wait_ended = self._has_reported_wait and not (is_saving or self._is_volatile())
+            if self._acknowledged_offset < min(durable, self._owed_offset) or has_wait_ended:
                 self._send_ack(durable)
 
     def acknowledge(self) -> None:
@@ -525,14 +527,17 @@ class PrimaryLink(Owner):
         self._owed_offset = self._journal.offset
         self._send_ack(self._replication.append_only.durable_offset())
 
+    def _is_volatile(self) -> bool:
+        """Return whether the primary must not count this replica, because its AOF is incomplete or failing."""
+        append_only = self._replication.append_only
+        if self._context.state.is_synchronous:
+            return append_only.is_failing_to_sync
+        return not self._shard and (append_only.error is not None or append_only.is_waiting)
+
     def _send_ack(self, offset: int) -> None:
         self._last_ack_ms, self._acknowledged_offset = self._clock.monotonic_ms, offset
         append_only = self._replication.append_only
-        if self._context.state.is_synchronous:
-            is_volatile = append_only.is_failing_to_sync
-        else:
-            is_volatile = not self._shard and (append_only.error is not None or append_only.is_waiting)
-        if is_volatile:
+        if is_volatile := self._is_volatile():
             more = [VOLATILE, b"1"]
         else:
             more = [b"FACK", b"%d" % synced] if (synced := append_only.synced_offset) >= 0 else []

@@ -297,7 +297,7 @@ def test_primary_with_a_replica_needs_a_vote_for_each_slot_with_keys() -> None:
             with pytest.raises(ClusterError, match="majority"):
                 admin.set_slot_node(core, slot, A, keys=1, now_ms=NOW)
             assert slot in core.slot_map.importing
-            bench.receive(number, Kind.AUTH_ACK, epoch)
+            bench.receive(number, Kind.AUTH_ACK, epoch, False)
         admin.set_slot_node(core, slot, A, keys=1, now_ms=NOW)
         assert core.myself.config_epoch == epoch
     admin.set_slot_node(core, 153, A, keys=0, now_ms=NOW)
@@ -311,7 +311,7 @@ def test_primary_with_a_replica_needs_a_vote_to_repeat_its_claim() -> None:
     core.merge(SOURCE_WITH_NEW_EPOCH)
     assert core.slot_map.importing == {150: core.nodes[B]}
     for number in (2, 3):
-        bench.receive(number, Kind.AUTH_ACK, core.current_epoch)
+        bench.receive(number, Kind.AUTH_ACK, core.current_epoch, False)
     core.tick(NOW)
     assert core.slot_map.owners[150] is core.myself and not core.slot_map.importing
 
@@ -462,7 +462,7 @@ def test_a_soft_reset_keeps_the_id_and_a_hard_one_does_not() -> None:
 def reserved(source: Bench, target: int) -> int:
     """Reserve an epoch on `source` for a claim by the given node."""
     assert not admin.reserve_epoch(source.core, record(target).id, NOW)
-    source.receive(target, Kind.AUTH_ACK, source.core.current_epoch)
+    source.receive(target, Kind.AUTH_ACK, source.core.current_epoch, False)
     return admin.reserve_epoch(source.core, record(target).id, NOW)
 
 
@@ -492,7 +492,7 @@ def test_claim_loses_after_the_source_has_taken_the_slots_back() -> None:
     slots = slot_set.range_mask(10, 19)
     epoch = reserved(source, 2)
     assert not admin.take_back_slots(source.core, NOW)
-    source.receive(3, Kind.AUTH_ACK, source.core.current_epoch)
+    source.receive(3, Kind.AUTH_ACK, source.core.current_epoch, False)
     assert admin.take_back_slots(source.core, NOW)
     admin.claim_slots(target.core, slots, epoch, NOW)
     for bench, other in ((source, target), (target, source)):
@@ -569,7 +569,7 @@ def test_primary_that_may_have_been_replaced_changes_no_slots(operation: Operati
         bench.hear_from(number)
     bench.core.reservation.request_epoch(bench.core.myself)  # Taking a slot needs a vote.
     for number in (2, 3):
-        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch)
+        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch, False)
     operation(bench.core)
 
 

@@ -38,11 +38,21 @@ def test_unknown_kind_delivers_only_its_header_and_rumors() -> None:
 
 @given(EXTRAS)
 def test_appended_fields_of_a_record_are_relayed_unchanged(extras: list[Any]) -> None:
-    packed = msgpack.packb(msgpack.unpackb(record(3, protocol=NEXT_VERSION).packed) + extras)
+    packed = msgpack.packb(msgpack.unpackb(record(3, protocol=NEXT_VERSION, claim_age=1).packed) + extras)
     bench = Bench(record(1), record(2))
     bench.receive(2, Kind.PING, 1, b"", rumors=((RumorKind.RECORD, packed),))
     assert (RumorKind.RECORD, packed) in bench.sent(Kind.PONG)[0].message.rumors
     assert bench.core.membership.records([b"\x33" * 20]) == [(packed, False)]
+
+
+def test_record_of_protocol_10_keeps_its_bytes_and_claims_under_its_config_epoch() -> None:
+    fields = msgpack.unpackb(record(3, config_epoch=9, claim_age=5, protocol=10).packed)
+    packed = msgpack.packb(fields[:-4])
+    assert (unpack_record(packed).packed, unpack_record(packed).claim_epoch) == (packed, 9)
+
+
+def test_vote_of_protocol_10_may_override_any_offer() -> None:
+    assert decode(encode(replace(GOSSIP, kind=Kind.AUTH_ACK, body=(7,)), RING), RING).body == (7, True)
 
 
 def test_delta_carries_appended_fields() -> None:

@@ -229,7 +229,7 @@ def test_priority_breaks_offset_ties_and_zero_is_never_a_candidate() -> None:
 
 def elect(bench: Bench, *voters: int) -> None:
     for number in voters:
-        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch)
+        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch, False)
 
 
 def test_only_replica_starts_at_once_and_wins_with_a_majority() -> None:
@@ -267,7 +267,7 @@ def test_votes_for_other_epochs_or_from_non_voters_do_not_count() -> None:
     fail_primary(bench)
     bench.effects()
     for number in (4, 5):
-        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch - 1)
+        bench.receive(number, Kind.AUTH_ACK, bench.core.current_epoch - 1, False)
     assert not of_type(bench.effects(), BecomePrimary)
 
 
@@ -551,7 +551,7 @@ def test_smaller_id_resolves_an_epoch_collision() -> None:
     for _ in range(2):
         small.core.config_epoch.tick()
         great.core.config_epoch.tick()
-        small.receive(2, Kind.AUTH_ACK, small.core.current_epoch)
+        small.receive(2, Kind.AUTH_ACK, small.core.current_epoch, False)
     assert (small.core.myself.config_epoch, great.core.myself.config_epoch) == (6, 5)
 
 

@@ -45,10 +45,10 @@ def test_reservation_needs_a_majority_and_is_returned_once() -> None:
     assert {send.address for send in of_type(effects, Send, Kind.EPOCH_REQUEST)} == {*map(address, (2, 3, 4, 5))}
     epoch = bench.core.current_epoch
     assert epoch == 5
-    bench.receive(2, Kind.AUTH_ACK, epoch)
+    bench.receive(2, Kind.AUTH_ACK, epoch, False)
     assert not of_type(bench.effects(), EpochReserved)
     assert not bench.core.reservation.request_epoch(target)
-    bench.receive(3, Kind.AUTH_ACK, epoch)
+    bench.receive(3, Kind.AUTH_ACK, epoch, False)
     assert of_type(bench.effects(), EpochReserved)
     assert bench.core.reservation.request_epoch(target) == epoch
     assert not bench.core.reservation.request_epoch(target)
@@ -59,7 +59,7 @@ def test_half_of_the_votes_are_not_enough() -> None:
     bench = Bench(PRIMARIES[0], record(5, primary_id=PRIMARIES[0].id))
     reservation, mine = bench.core.reservation, bench.core.myself
     assert not reservation.request_epoch(mine)
-    bench.receive(5, Kind.AUTH_ACK, bench.core.current_epoch)
+    bench.receive(5, Kind.AUTH_ACK, bench.core.current_epoch, False)
     assert reservation.request_epoch(mine)
 
 
@@ -67,7 +67,7 @@ def test_silent_voters_are_asked_again() -> None:
     bench = primary()
     target = bench.core.nodes[TARGET]
     bench.core.reservation.request_epoch(target)
-    bench.receive(2, Kind.AUTH_ACK, bench.core.current_epoch)
+    bench.receive(2, Kind.AUTH_ACK, bench.core.current_epoch, False)
     bench.effects()
     bench.core.clock.now_ms += 100
     bench.core.reservation.request_epoch(target)

@@ -84,7 +84,7 @@ def test_epoch_collision_waits_for_the_handoff_to_end() -> None:
     bench.replication.hands_over = False
     bench.receive(3, Kind.GOSSIP, epoch=4)
     bench.core.tick(bench.now_ms)
-    bench.receive(3, Kind.AUTH_ACK, 5)
+    bench.receive(3, Kind.AUTH_ACK, 5, False)
     bench.core.tick(bench.now_ms)
     assert bench.core.myself.config_epoch == 5
 

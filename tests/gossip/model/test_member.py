@@ -7,6 +7,7 @@ from pyredis_cluster.gossip.core import ClusterCore
 from pyredis_cluster.gossip.model.effects import SlotsLost
 from pyredis_cluster.gossip.model.member import NodeRecord
 from pyredis_cluster.gossip.model.nodes_conf import load
+from pyredis_cluster.gossip.model.position import Position
 
 from tests.support.cores import Bench, of_type, record
 
@@ -37,8 +38,16 @@ def test_records_are_totally_ordered() -> None:
     assert sorted(beaten) == [*range(len(records))]
 
 
-@pytest.mark.parametrize("claim", [{"config_epoch": 9}, {"slots": 3}])
-def test_node_with_an_old_nodes_conf_resumes_its_later_claim(claim: dict[str, int]) -> None:
+@pytest.mark.parametrize(
+    "claim",
+    [
+        {"config_epoch": 9, "slots": 3},
+        {"config_epoch": 9, "claim_age": 6},
+        {"final_position": Position(3, 3, 50)},
+        {"shrink_position": Position(3, 3, 50)},
+    ],
+)
+def test_node_with_an_old_nodes_conf_resumes_its_later_record(claim: dict[str, object]) -> None:
     saved = record(1, config_epoch=3, slots=1)
     earlier, restarted = Bench(saved).core, Bench(saved).core
     earlier.change_self(boot=7, **claim)
@@ -62,23 +71,13 @@ def restart_from(nodes_conf: str) -> ClusterCore:
     return Bench(saved.records[saved.my_id], saved=saved).core
 
 
-@pytest.mark.parametrize("is_released_before_confirmation", [False, True])
-def test_old_nodes_conf_does_not_take_back_a_released_slot(is_released_before_confirmation: bool) -> None:
-    """Node 1 released slot 0, which node 2 has under a lower epoch. Node 3 has since won slot 1."""
-    nodes_conf = Bench(record(1, config_epoch=3, slots=0b11), record(2, config_epoch=2), record(3)).core.dump()
-    earlier = restart_from(nodes_conf)
-    if not is_released_before_confirmation:
-        earlier.confirm()
-    earlier.change_self(boot=7, slots=0b10)
-    earlier.confirm()
-
-    restarted = restart_from(nodes_conf)
-    restarted.change_self()
-    restarted.merge(record(2, version=9, config_epoch=2, slots=0b01))
-    restarted.merge(record(3, version=9, config_epoch=4, slots=0b10))
-    assert earlier.myself.record.supersedes(restarted.myself.record)
-    restarted.merge(earlier.myself.record)
-    assert restarted.slot_map.owners[0] is restarted.nodes["2" * 40]
+def test_old_nodes_conf_does_not_take_back_a_slot_under_any_config_epoch() -> None:
+    """Node 1 has handed slot 0 to node 2 in epoch 4, and has forgotten that."""
+    core = restart_from(Bench(record(1, config_epoch=3, slots=0b11), record(2, config_epoch=2), record(3)).core.dump())
+    core.config_epoch.raise_epoch(20, claim_age=17)
+    core = restart_from(core.dump())
+    core.merge(record(2, version=9, config_epoch=4, slots=0b01))
+    assert [owner.id for owner in core.slot_map.owners[:2]] == ["2" * 40, "1" * 40]
 
 
 def test_conflicting_records_of_one_version_are_ordered() -> None:

@@ -1,6 +1,6 @@
 """The slot map depends on the members' records, but not on their order of arrival."""
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyredis_cluster.gossip.model import slot_set
 from pyredis_cluster.gossip.model.member import ClusterNode, NodeRecord
@@ -8,28 +8,34 @@ from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, SlotMap
 
 from tests.support.cores import record
 
-CLAIM = st.tuples(st.integers(1, 4), st.integers(0, 5), st.sets(st.integers(0, 30), max_size=12), st.booleans())
+EPOCH = st.integers(0, 5)
+CLAIM = st.tuples(st.integers(1, 4), EPOCH, EPOCH, st.sets(st.integers(0, 7)), st.booleans())
 
 
 def strongest(records: list[NodeRecord], slot: int) -> str | None:
     claims = [one for one in records if not one.primary_id and one.slots >> slot & 1]
-    return min(claims, key=lambda one: (-one.config_epoch, one.id)).id if claims else None
+    latest = {one.shard_id: one for one in sorted(claims, key=lambda one: (-one.config_epoch, one.id), reverse=True)}
+    return min(latest.values(), key=lambda one: (-one.claim_epoch, -one.config_epoch, one.id)).id if claims else None
 
 
+@settings(max_examples=300)
 @given(st.lists(CLAIM, max_size=30))
-def test_each_slot_belongs_to_its_strongest_claimant(claims: list[tuple[int, int, set[int], bool]]) -> None:
+def test_each_slot_belongs_to_its_strongest_claimant(claims: list[tuple[int, int, int, set[int], bool]]) -> None:
     nodes = {number: ClusterNode(record(number)) for number in range(1, 5)}
     slot_map = SlotMap(nodes[1])
-    for number, epoch, slots, is_primary in claims:
-        node = nodes[number]
+    for number, epoch, claim_epoch, slots, is_primary in claims:
+        node, old = nodes[number], nodes[number].record
+        config_epoch = max(epoch, old.config_epoch)
         node.record = record(
             number,
-            config_epoch=max(epoch, node.config_epoch),
+            shard_id=str(number % 2) * 40,
+            config_epoch=config_epoch,
+            claim_age=config_epoch - max(min(claim_epoch, config_epoch), old.claim_epoch),
             slots=slot_set.mask_of(slots),
             primary_id="" if is_primary else "f" * 40,
         )
         before = [*slot_map.owners]
-        changed = slot_map.update(node, nodes.values())
+        changed = slot_map.update(node, nodes.values(), old.slots)
         assert changed == slot_set.mask_of(
             slot for slot, owner in enumerate(slot_map.owners) if owner is not before[slot]
         )

@@ -65,7 +65,7 @@ def test_failover_records_its_timeline() -> None:
     assert election is not None
     assert election.outcome == "running"
     bench.now_ms += 5
-    bench.receive(3, Kind.AUTH_ACK, election.epoch)
+    bench.receive(3, Kind.AUTH_ACK, election.epoch, False)
     assert of_type(bench.effects(), BecomePrimary)
     failover = bench.core.stats.last_failover
     assert failover is not None
@@ -122,7 +122,7 @@ def test_manual_failover_counts_as_automatic_if_the_primary_dies_first() -> None
     bench.effects()
     election = bench.core.stats.last_election
     assert manual is not None and election is not None and election.epoch > manual.epoch
-    bench.receive(3, Kind.AUTH_ACK, election.epoch)
+    bench.receive(3, Kind.AUTH_ACK, election.epoch, False)
     assert of_type(bench.effects(), BecomePrimary)
     failover = bench.core.stats.last_failover
     assert failover is not None and failover.kind == "automatic"

@@ -57,7 +57,7 @@ class ElectionAudit:
             return
         is_sync = self._world.settings.is_sync  # Only that mode needs durable promises, and a change of it voids them.
         match kind, decode(data, node.data.bus_secret.keyring).body:
-            case Kind.AUTH_ACK, (epoch,):
+            case Kind.AUTH_ACK, (epoch, _):
                 self._check_vote(node, target, epoch)
             case Kind.PREPARE, (shard, epoch, _):
                 self._shards[source, epoch] = shard.hex()
