@@ -45,7 +45,7 @@ STOPPED: Final = 16
 
 VERSION_EPOCH_SHIFT: Final = 28
 VERSION_EPOCH_MAX: Final = 1 << 32
-VERSION_POSITION_STEP: Final = 1 << 10
+VERSION_JUMP: Final = 1 << 10
 
 UNPACK_ERRORS = (ValueError, TypeError, OverflowError, msgpack.UnpackException)
 """The exceptions that msgpack raises for invalid input."""
@@ -247,7 +247,7 @@ def first_version(config_epoch: int) -> int:
     """Return the lowest version of a record with this config epoch.
 
     A node that restarts from an older nodes.conf reuses versions, and must not overtake a later claim of its own before
-    it hears of it. So versions jump with each epoch, and by VERSION_POSITION_STEP with each position that it publishes.
+    it hears of it. So versions jump with each epoch, and by VERSION_JUMP with each new shard or published position.
     """
     return min(config_epoch, VERSION_EPOCH_MAX) << VERSION_EPOCH_SHIFT
 

@@ -56,12 +56,11 @@ def require_down(world: World, node: Node) -> None:
 @pytest.mark.parametrize("event", ["restart", "failover"])
 @simulated(topology="cluster", shards=3, persistence="always")
 def test_majority_with_old_nodes_conf_files_wins_no_slot_back(world: World, is_sync: bool, event: str) -> None:
-    source, _, target, successor, _, target_replica = world.nodes
+    source, _, target, successor, bystander, target_replica = world.nodes
     majority = [node for node in world.nodes if node not in (target, target_replica)]
-    successor.call("CLUSTER", "FAILOVER")  # From now on, a restarted voter may have forgotten a vote.
-    wait_for(world, lambda: successor.core.myself.is_primary)
+    bystander.call("CLUSTER", "FAILOVER")  # From now on, a restarted voter may have forgotten a vote.
+    wait_for(world, lambda: bystander.core.myself.is_primary)
     settle(world)
-    source, successor = successor, source
     old = {node: read_file(node.machine.disk, NODES_FILE) for node in majority}
     source.call("SET", KEY, "moved")
     slot = key_slot(KEY.encode())
@@ -204,3 +203,13 @@ def test_replica_that_waits_for_its_disk_stays_in_sync(world: World) -> None:
     for _ in range(10):
         primary.call("INCR", KEY, timeout_ms=3000)
     assert primary.core.leadership.chosen == chosen
+
+
+@simulated(shards=1, replicas=2, **DEFAULTS, directives={"min-sync-replicas": 1, "repl-backlog-size": 16384})
+def test_write_above_the_output_limit_of_replicas_keeps_them_in_sync(world: World) -> None:
+    primary = world.nodes[0]
+    primary.call("CONFIG", "SET", "client-output-buffer-limit", "replica 100kb 0 0")
+    chosen = primary.core.leadership.chosen
+    assert primary.call("SET", KEY, bytes(3 << 20)) == b"OK"
+    assert primary.core.leadership.chosen == chosen
+    assert b"client_output_buffer_limit_disconnections:0" in primary.call("INFO", "stats")

@@ -72,6 +72,7 @@ def test_reset_changes_nothing_if_the_last_copy_cannot_be_set_aside(world: World
 def test_del_node_does_not_count_on_a_deleted_aof(world: World, is_sync: bool) -> None:
     primary, replica = write_to_shard(world)
     primary.call("CONFIG", "SET", "min-sync-replicas", 0)
+    replica.call("CONFIG", "SET", "replica-priority", 0)  # In sync mode, it would take over.
     primary.machine.can_fork = False
     primary.machine.disk.remove(f"{DATA_DIRECTORY}/appendonlydir")
     with pytest.raises((LossRefused, NodeRefused), match=r"only copy on disk|BGSAVE"):

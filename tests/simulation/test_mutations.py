@@ -267,7 +267,7 @@ def forget_votes_over_a_restart(patch: Patch) -> None:
 
 def promote_without_majority(patch: Patch) -> None:
     def count(election: Election, ballot: Ballot, primary: Any) -> None:
-        election._roles.promote(ballot.epoch, votes=None, may_drop_tail=True)
+        election._roles.promote(ballot.epoch, votes=None, claim_epoch=ballot.epoch, may_drop_tail=True)
 
     patch.setattr(Election, "_count", count)
 
@@ -277,7 +277,7 @@ def count_votes_of_other_epochs(patch: Patch) -> None:
 
     def any_epoch(election: Election, sender: Any, message: Any) -> None:
         if election.is_standing:
-            message.body = (election._state.ballot.epoch,)
+            message.body = (election._state.ballot.epoch, False)
         on_ack(election, sender, message)
 
     patch.setattr(Election, "on_ack", any_epoch)
@@ -296,7 +296,14 @@ def forget_without_an_entry(patch: Patch) -> None:
 
 
 def ignore_epochs_in_claims(patch: Patch) -> None:
-    patch.setattr(slotmap, "beats", lambda claimant, owner: claimant.id < owner.id)
+    def by_id(slots: int, nodes: Any) -> Any:
+        claims = {}
+        for node in sorted((node for node in nodes if node.is_primary), key=lambda node: node.id):
+            claims[node] = node.record.slots & slots
+            slots &= ~claims[node]
+        return claims
+
+    patch.setattr(slotmap, "_strongest_claims", by_id)
 
 
 def tick_in_a_busy_loop(patch: Patch) -> None:

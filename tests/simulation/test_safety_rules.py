@@ -395,9 +395,9 @@ def lengthen_leases() -> None:
 def test_two_failovers_happen_within_one_lease(stage: Stage) -> None:
     a, b, c = stage.nodes
     stage.add_witnesses(2, at=a)
-    lengthen_leases()
     stage.stall(c)
     stage.wait_for(lambda: list_followers(a) == {b.core.myself.id})
+    lengthen_leases()
     stage.set_requests("reads", a)
     stage.wait_for(lambda: a.core.leadership.followers.lease_until_ms() > a.core.now_ms + 750)
     stage.drop(Kind.LEASE_REQUEST, [b], [c])
@@ -744,7 +744,7 @@ def test_claim_of_a_handoff_is_lost(stage: Stage) -> None:
 @history(
     {
         "votes for taking a slot back": in_core(
-            "ownership.epoch_reservation:EpochReservation.request_epoch", "not ballot.is_won()", "False"
+            "ownership.epoch_reservation:EpochReservation.request_ballot", "not ballot.is_won()", "False"
         )
     },
     shards=3,

@@ -28,6 +28,8 @@ pytestmark = pytest.mark.system
 KEY = "counter"
 QUIET_S = 0.2
 """How long a socket must stay silent for its reply to count as held."""
+PATIENT = {"cluster_node_timeout": "30000", "min_sync_replicas": "1"}
+"""Makes the primary wait for a frozen replica."""
 
 
 def state(node: ServerHandle) -> str:
@@ -128,7 +130,7 @@ def increment_until_failure(node: ServerHandle) -> int:
 
 
 def test_nothing_reveals_a_write_until_the_replica_has_it(processes: Processes) -> None:
-    shard = Shard(processes, cluster_node_timeout="30000", notify_keyspace_events="KEA")
+    shard = Shard(processes, notify_keyspace_events="KEA", **PATIENT)
     with ExitStack() as stack:
         observers = {
             b"job\r\n": connect(stack, shard.primary, "PING", "BLPOP {k}jobs 0"),
@@ -149,7 +151,7 @@ def test_nothing_reveals_a_write_until_the_replica_has_it(processes: Processes) 
 
 
 def test_status_commands_are_answered_while_a_commit_is_stuck(processes: Processes) -> None:
-    shard = Shard(processes, cluster_node_timeout="30000")
+    shard = Shard(processes, **PATIENT)
     pipelines = [
         ("PING", "SET k v", "PING"),
         ("PING", "GET k"),
@@ -165,7 +167,7 @@ def test_status_commands_are_answered_while_a_commit_is_stuck(processes: Process
 
 
 def test_read_needs_a_lease_from_the_replica(processes: Processes) -> None:
-    shard = Shard(processes, cluster_node_timeout="30000")
+    shard = Shard(processes, **PATIENT)
     with ExitStack() as stack:
         with frozen(shard.replica):
             select([], [], [], QUIET_S)  # The last lease expires.
@@ -188,7 +190,7 @@ def test_endless_pipeline_with_large_replies_keeps_flowing_in_order(processes: P
 
 
 def test_held_output_throttles_its_client(processes: Processes) -> None:
-    shard = Shard(processes, cluster_node_timeout="30000")
+    shard = Shard(processes, **PATIENT)
     shard.primary.call("SET", "large", b"v" * 300_000)
     with ExitStack() as stack:
         with frozen(shard.replica):
@@ -215,7 +217,7 @@ def test_busy_script_can_be_killed(processes: Processes) -> None:
 
 
 def test_busy_script_does_not_release_the_reply_of_the_one_before(processes: Processes) -> None:
-    shard = Shard(processes, cluster_node_timeout="30000", busy_reply_threshold="10")
+    shard = Shard(processes, **PATIENT, busy_reply_threshold="10")
     spin = "local t = os.clock() while os.clock() - t < 0.05 do end return redis.call('INCR', KEYS[1])"
     digest = shard.primary.call("SCRIPT", "LOAD", spin).decode()
     with ExitStack() as stack:
@@ -477,7 +479,7 @@ def test_write_that_missed_every_replica_cannot_be_read(processes: SimulatedProc
 
 
 def test_admin_commands_do_not_bypass_the_commit(processes: Processes) -> None:
-    shard = Shard(processes, cluster_node_timeout="30000", replica_read_only="no")
+    shard = Shard(processes, **PATIENT, replica_read_only="no")
     with pytest.raises(ResponseError, match="READONLY"):
         shard.replica.call("FLUSHALL")
     for command in ("CLUSTER DELSLOTS 1", f"MIGRATE {shard.replica.host} {shard.replica.port} k 0 1000"):
@@ -602,7 +604,7 @@ def test_primary_with_a_full_disk_hands_over_to_a_replica_that_can_write(process
 
 @in_virtual_time
 def test_migrate_copies_only_committed_values(processes: SimulatedProcesses) -> None:
-    shard, target = Shard(processes, cluster_node_timeout="30000"), processes.node()
+    shard, target = Shard(processes, **PATIENT), processes.node()
     copy = ("MIGRATE", target.host, target.port, KEY, 0, 300, "COPY", "REPLACE")
     shard.primary.call("SET", KEY, 1, "EX", 1000)
     assert shard.primary.call(*copy) == b"OK"
