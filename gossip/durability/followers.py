@@ -252,6 +252,8 @@ class Followers:
         is_busy = self._clock.now_ms - node.busy_at_ms < self._config.node_timeout_ms
         if (is_busy or not self._is_late(follower)) and self._needs_slow_followers():
             return True
+        state = "does not keep up" if self._is_late(follower) else "does not answer"
+        self._outbox.log("warning", f"Replica {node.label} {state}, so writes will no longer wait for it.")
         self._banned_until_ms[node_id] = self._clock.now_ms + self._config.node_timeout_ms
         return False
 

@@ -228,13 +228,14 @@ class Leadership:
         """Advance the protocol, and emit `DurabilityChanged` if the data plane is affected."""
         self.halt_reason = ""
         if self._is_active():
+            if self._registry.is_sync:
+                self.followers.tick()  # First, so that a stall of this node does not count against the followers.
             self._advance()
             if self._registry.is_sync:
                 if self.is_recovering:
                     self.claims.reset()
                 else:
                     self.claims.tick()
-                self.followers.tick()
                 self.halt_reason = self._find_halt_reason()
             elif not self.is_recovering and not self._replication.loading():
                 self._follow_config_epoch()

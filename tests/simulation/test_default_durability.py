@@ -213,3 +213,12 @@ def test_write_above_the_output_limit_of_replicas_keeps_them_in_sync(world: Worl
     assert primary.call("SET", KEY, bytes(3 << 20)) == b"OK"
     assert primary.core.leadership.chosen == chosen
     assert b"client_output_buffer_limit_disconnections:0" in primary.call("INFO", "stats")
+
+
+@simulated(shards=3, **DEFAULTS, directives={"cluster-busy-timeout": 5000})
+def test_slow_command_on_the_primary_does_not_count_against_its_replica(world: World) -> None:
+    primary = world.nodes[0]
+    chosen = primary.core.leadership.chosen
+    primary.call("DEBUG", "SLEEP", 2, timeout_ms=5000)
+    primary.call("INCR", KEY)
+    assert primary.core.leadership.chosen == chosen
