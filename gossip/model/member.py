@@ -247,7 +247,7 @@ def first_version(config_epoch: int) -> int:
     """Return the lowest version of a record with this config epoch.
 
     A node that restarts from an older nodes.conf reuses versions, and must not overtake a later claim of its own before
-    it hears of it. So versions jump with each epoch, and by VERSION_JUMP with each new shard or published position.
+    it hears of it. So versions jump with each epoch, and by VERSION_JUMP with each new shard, slots or position.
     """
     return min(config_epoch, VERSION_EPOCH_MAX) << VERSION_EPOCH_SHIFT
 

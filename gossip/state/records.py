@@ -90,8 +90,8 @@ class Records:
         if "config_epoch" in fields or slots & ~before.slots:
             fields.setdefault("claim_age", 0)
         has_position = any(fields.get(name, NO_DATA) != NO_DATA for name in ("final_position", "shrink_position"))
-        has_new_shard = fields.get("shard_id", before.shard_id) != before.shard_id
-        version = fields.get("version", before.version + (VERSION_JUMP if has_position or has_new_shard else 1))
+        is_major = has_position or slots != before.slots or fields.get("shard_id", before.shard_id) != before.shard_id
+        version = fields.get("version", before.version + (VERSION_JUMP if is_major else 1))
         fields["version"] = max(version, first_version(fields.get("config_epoch", 0)))
         # Epochs, roles and slots must survive a power cut. Otherwise the node could serve a slot whose keys have moved
         # away, or give up a new slot to its previous owner's old claim. Other changes only need to survive the process.

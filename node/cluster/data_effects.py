@@ -186,6 +186,7 @@ class DataEffects:
     def on_data_loaded(self) -> None:
         self.data.has_loaded = True
         core = self._core
+        self.durability.on_files_loaded()
         core.on_data_loaded(
             self.driver.now_ms(), is_from_journal=self._config.appendonly and not self.data.is_damaged()
         )

@@ -1,6 +1,7 @@
 """Apply the core's decisions on leadership and durability to commands, replies and the replication stream."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,12 +19,12 @@ from ..execution.command import CHECK_ANY, Command
 from ..execution.commit.barrier import CommitBarrier
 from ..execution.connection import close_unanswered
 from ..execution.context import NodeContext
-from ..execution.dispatch.replay import RECORD
 from ..networking.reactor import Reactor
 from ..protocol.errors import DOWN, CommandError
 from ..protocol.reply import OK
 from ..replication.replication import Replication
 from ..storage.journal.epoch import DataEpoch
+from ..storage.journal.journal import RECORD_AUX, record_entry
 from .core_setup import CORE_DIRECTIVES
 from .critical import CORE_INPUT, CORE_SECTION
 from .driver import CoreDriver
@@ -35,7 +36,6 @@ HANDSHAKE_WAIT_MS: Final = 1000
 SWITCH_LAG_MAX_MS: Final = 100
 """At a switch to async mode, held replies are sent unless they have been stuck for longer than this."""
 
-_RECORD_AUX: Final = b"cluster-record"
 _NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError(
     "The latest writes are not on enough replicas to be read. Run `pyredis-cluster check` to find "
@@ -201,15 +201,16 @@ class Durability:
             self._journal.append_control(entry)
 
     def announce_new_owners(self, slots: int) -> None:
-        """Send the new owners of `slots` to the replicas before their keys are deleted, so no successor claims them."""
+        """Journal the loss of `slots` before their keys are deleted, so that no copy without the keys claims them."""
         if self.is_sync:
-            for owner in self._core.slot_map.owners_of(slots):
-                self._journal.append_control([b"REPLCONF", b"GETACK", b"*", RECORD, owner.record.packed])
+            for node in (*self._core.slot_map.owners_of(slots), self._core.myself):
+                self._journal.record = node.record.packed
+                self._journal.append_control(record_entry(node.record.packed))
 
     def snapshot_aux(self) -> dict[bytes, bytes]:
         """Return this primary's record as an AUX field, because a full sync skips the `announce_new_owners` entries."""
         myself = self._core.myself
-        return {_RECORD_AUX: myself.record.packed} if self.is_sync and myself.is_primary else {}
+        return {RECORD_AUX: myself.record.packed} if self.is_sync and myself.is_primary else {}
 
     def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> bool:
         incoming = DataEpoch()
@@ -244,9 +245,15 @@ class Durability:
     def _label_copy(self) -> str:
         return f"{self._journal.epoch.timeline.decode()}-{self._journal.epoch.position(self.replication.offset)[-1]}"
 
-    def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None:
-        if _RECORD_AUX in aux:
-            self.on_stream_record(aux[_RECORD_AUX])
+    def on_full_sync_loaded(self) -> None:
+        self.on_stream_record(self._journal.record)
+
+    def on_files_loaded(self) -> None:
+        """Correct an old nodes.conf that still gives this shard slots whose keys it has deleted."""
+        with suppress(Dropped):
+            record, core = unpack_record(self._journal.record), self._core
+            if record.id in core.nodes and record.shard_id == core.myself.record.shard_id:
+                core.merge(record)
 
     def on_stream_record(self, packed: bytes) -> None:
         """Merge a record from `announce_new_owners` or `snapshot_aux`."""

@@ -73,8 +73,7 @@ class LocalData(LocalReplication):
         return bool(self._context.config.appendonly or self._context.config.save)
 
     def has_disk_error(self) -> bool:
-        aof = self._replication.append_only
-        return aof.error is not None or aof.was_deleted or self._replication.persistence.rejects_writes
+        return self._replication.has_disk_error()
 
     def has_partial_transaction(self) -> bool:
         return self._journal.has_partial_transaction

@@ -302,7 +302,7 @@ class PrimarySide:
         waited_ms = self._clock.monotonic_ms - self._waiting_since_ms
         if may_wait and waited_ms < config.repl_diskless_sync_delay * 1000:
             return
-        diskless = config.repl_diskless_sync and takes_stream
+        diskless = takes_stream and (config.repl_diskless_sync or self._replication.has_disk_error())
         marker = HOST.random_hex(ID_LENGTH // 2).encode() if diskless else None
         offset = self._journal.offset
         for link in waiting:

@@ -415,7 +415,7 @@ class PrimaryLink(Owner):
         if rest:
             self._on_stream_data(rest)
         if self._shard:  # This comes last, because the record can make this node follow another primary.
-            self._shard.on_full_sync_loaded(transfer.aux)
+            self._shard.on_full_sync_loaded()
 
     def _slow_down(self, keys: int) -> None:
         """Stop reading for the `key-load-delay` of this many keys."""

@@ -89,7 +89,7 @@ class Shard(Protocol):
     # On a replica
     def replica_identity(self) -> tuple[str, int, int]: ...
     def set_aside_if_overridden(self, aux: Mapping[bytes, bytes]) -> bool: ...
-    def on_full_sync_loaded(self, aux: Mapping[bytes, bytes]) -> None: ...
+    def on_full_sync_loaded(self) -> None: ...
     def announce_copy(self) -> None: ...
     def on_stream_record(self, packed: bytes) -> None: ...
 
@@ -181,6 +181,10 @@ class Replication:
         if self.link is None:
             self.primary.open_backlog()
         return self.guard.mark_monitored() and self.primary.has_had_replicas
+
+    def has_disk_error(self) -> bool:
+        """Return whether this node would reject writes as a primary, because it cannot save them."""
+        return self.append_only.error is not None or self.append_only.was_deleted or self.persistence.rejects_writes
 
     def snapshot_aux(self) -> dict[bytes, bytes]:
         monitored = {MONITORED_AUX: b"1"} if self.guard.is_monitored else {}

@@ -1,41 +1,18 @@
 """A cluster with the default settings keeps its writes, and comes back, when disks are old, full or missing."""
 
-from contextlib import ExitStack
-from copy import deepcopy
-
 import pytest
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.slots import key_slot
 
+from tests.simulator.nodes.faults.drills.durability import copy_volume, restore_volume, stop_cleanly
 from tests.simulator.nodes.faults.state_files import put_file, read_file
-from tests.simulator.nodes.machine.disk import Directory
 from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.world import DATA_DIRECTORY, NODES_FILE, Node, World
+from tests.simulator.nodes.world import NODES_FILE, Node, World
 from tests.support.simulated import simulated
 
 DEFAULTS = {"topology": "cluster", "is_sync": True, "persistence": "always"}
 KEY = "b"
 """A key of the first shard."""
-
-
-def copy_volume(node: Node) -> Directory:
-    node.machine.disk.sync_all()
-    return deepcopy(node.machine.disk.find(DATA_DIRECTORY))
-
-
-def restore_volume(node: Node, volume: Directory) -> None:
-    node.machine.cut_power()
-    directory = node.machine.disk.find(DATA_DIRECTORY)
-    directory.change(dict.fromkeys(directory.entries) | deepcopy(volume.entries))
-    node.machine.disk.sync_all()
-
-
-def stop(world: World, *nodes: Node) -> None:
-    with ExitStack() as stack:
-        for node, connection in [(node, stack.enter_context(node.connect())) for node in nodes]:
-            node.is_supervised = False
-            connection.begin([["SHUTDOWN"]])
-        wait_for(world, lambda: not any(node.is_running for node in nodes))
 
 
 def can_commit(node: Node) -> bool:
@@ -67,11 +44,13 @@ def test_majority_with_old_nodes_conf_files_wins_no_slot_back(world: World, is_s
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
     wait_for(world, lambda: not source.call("DBSIZE"))
     settle(world)
-    stop(world, *world.nodes)
+    stop_cleanly(world, *world.nodes)
     for node, content in old.items():
         put_file(node.machine.disk, NODES_FILE, content)
         node.start()
     world.scheduler.sleep(4)
+    if is_sync:
+        assert not source.data.cluster.owns_all([slot])
     if event == "failover":
         successor.call("CLUSTER", "FAILOVER")
         wait_for(world, lambda: successor.core.myself.is_primary)
@@ -97,7 +76,7 @@ def test_primary_on_an_older_volume_waits_for_the_dropped_node(
     survivor.start()
     require_down(world, survivor)
     if is_stopped_again:
-        stop(world, survivor)
+        stop_cleanly(world, survivor)
         survivor.start()
         require_down(world, survivor)
     dropped.start()
@@ -125,7 +104,7 @@ def test_primary_on_its_own_volume_does_not_wait_for_the_dropped_node(world: Wor
 def test_one_copy_is_enough_after_all_nodes_have_stopped_cleanly(world: World, missing: int) -> None:
     survivor = world.nodes[3 - missing]
     world.nodes[0].call("SET", KEY, "acknowledged")
-    stop(world, *world.nodes)
+    stop_cleanly(world, *world.nodes)
     for node in world.nodes:
         if node is not world.nodes[missing]:
             node.start()
@@ -139,14 +118,14 @@ def test_one_copy_is_enough_after_all_nodes_have_stopped_cleanly(world: World, m
 def test_older_volume_does_not_pass_for_a_clean_restart(world: World, volume_was: str, end: str) -> None:
     primary, replica = world.nodes[::3]
     if volume_was == "stopped":
-        stop(world, *world.nodes)
+        stop_cleanly(world, *world.nodes)
     volume = copy_volume(primary)
     for node in world.nodes:
         node.start()
     settle(world)
     primary.call("SET", KEY, "acknowledged")
     if end == "stop":
-        stop(world, *world.nodes)
+        stop_cleanly(world, *world.nodes)
     for node in world.nodes:
         node.machine.cut_power()
     restore_volume(primary, volume)
@@ -154,7 +133,7 @@ def test_older_volume_does_not_pass_for_a_clean_restart(world: World, volume_was
         if node is not replica:
             node.start()
     require_down(world, primary)
-    stop(world, primary)
+    stop_cleanly(world, primary)
     primary.start()
     require_down(world, primary)
     replica.start()

@@ -18,6 +18,7 @@ from ...protocol.reply import encode_message
 from ...storage.codecs import rdb
 from ...storage.codecs.errors import RdbFormatError
 from ...storage.journal.epoch import EPOCH
+from ...storage.journal.journal import RECORD
 from ...storage.journal.open_slots import is_setslot
 from ...storage.journal.optional import unwrap_optional
 from ...storage.keyspace.database import Database
@@ -31,8 +32,6 @@ TRANSACTION_MAX_BYTES = 1 << 32
 SAVE = b"SAVE"
 """`REPLCONF GETACK * SAVE` follows keys that have come from another shard. For slots that arrive without keys, their
 encoded set is a further argument, and only a snapshot that may have old keys of them needs replacing."""
-RECORD = b"RECORD"
-"""`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""
 
 UNKNOWN = "<unknown>"
 _SPECIAL = (b"MULTI", b"PING", b"REPLCONF", b"EVAL")
@@ -222,8 +221,10 @@ class Replayer:
                     self.emptied_slots |= slot_set.decode(value)
             case [_, kind, value] if kind == EPOCH:
                 self._context.journal.epoch.apply(value)
-            case [_, kind, value] if kind == RECORD and not self._context.state.is_loading:
-                self.records.append(value)
+            case [_, kind, value] if kind == RECORD:
+                self._context.journal.record = value
+                if not self._context.state.is_loading:
+                    self.records.append(value)
 
     def _on_error_reply(self, reply: bytes, name: str) -> None:
         if name in ("select", "metadata|update"):  # Later entries depend on them.

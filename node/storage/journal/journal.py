@@ -16,9 +16,16 @@ from ...protocol.reply import encode_message
 from .epoch import DataEpoch
 from .open_slots import OpenSlots
 
+RECORD = b"RECORD"
+"""`REPLCONF GETACK * RECORD value` carries a cluster member's record (address, role, slots), encoded as on the bus."""
+RECORD_AUX = b"cluster-record"
 _FAILURE = "a write cannot be journaled"
 _PARTIAL_AUX = b"pyredis-partial-transaction"
 _LOCAL_WRITES_AUX = b"pyredis-local-writes"
+
+
+def record_entry(record: bytes) -> list[bytes]:
+    return [b"REPLCONF", b"GETACK", b"*", RECORD, record]
 
 
 class Subscriber(Protocol):
@@ -42,6 +49,7 @@ class Journal:
         "held",
         "offset",
         "open_slots",
+        "record",
         "subscribers",
     )
 
@@ -58,6 +66,8 @@ class Journal:
         self._depth = 0
         self.open_slots = OpenSlots()
         self.epoch = DataEpoch()
+        self.record = b""
+        """The last RECORD. It shows which slots the shard has given up, and therefore lacks the keys of."""
         self.has_partial_transaction = False
         """Whether this replica failed within a transaction. Until a full sync, it serves no data and is not intact."""
         self.has_local_writes = False
@@ -65,17 +75,20 @@ class Journal:
 
     def state_entries(self) -> list[list[bytes]]:
         """Return the entries that recreate the replicated state outside the keyspace."""
-        return self.open_slots.entries() + self.epoch.entries()
+        records = [record_entry(self.record)] if self.record else []
+        return self.open_slots.entries() + self.epoch.entries() + records
 
     def to_aux(self) -> dict[bytes, bytes]:
         """Return that state as AUX fields for a snapshot."""
         marks = {_PARTIAL_AUX: self.has_partial_transaction, _LOCAL_WRITES_AUX: self.has_local_writes}
-        return self.open_slots.to_aux() | self.epoch.to_aux() | {name: b"1" for name in marks if marks[name]}
+        aux = self.open_slots.to_aux() | self.epoch.to_aux() | {name: b"1" for name in marks if marks[name]}
+        return aux | {RECORD_AUX: self.record} if self.record else aux
 
     def load_aux(self, aux: Mapping[bytes, bytes]) -> None:
         """Replace that state with a snapshot's."""
         self.open_slots.load_aux(aux)
         self.epoch.load_aux(aux)
+        self.record = aux.get(RECORD_AUX, b"")
         self.has_partial_transaction = _PARTIAL_AUX in aux
         self.has_local_writes = _LOCAL_WRITES_AUX in aux
 

@@ -12,7 +12,7 @@ from .settings import Settings
 STEPS_MIN = 22
 SLOW_STEPS_MIN = 6
 """Slow machines idle for longer in each episode, which takes CPU time too."""
-UNDISTURBED = {"replace-quiet-primary": 1, "write-during-fsyncs": 0.5}
+UNDISTURBED = {"durability-drills": 1, "replace-quiet-primary": 1, "write-during-fsyncs": 0.5}
 """Other faults often spoil the timing of these. So this share of the runs also gives each an episode of its own."""
 SLIPS = "wrong-unit", "wrong-address", "file-of-another-cluster", "rival-files"
 """Every run of a cluster ends with one. It comes last, because it may change the number of shards and replicas."""

@@ -4,6 +4,6 @@ Beside other faults, an operation may fail. So only a drill notices one that can
 too short, or a request that should have been rejected. Every run ends with some, under load and under the oracle.
 """
 
-from . import failovers, files, members, rejections, replication, scratch, slots
+from . import durability, failovers, files, members, rejections, replication, scratch, slots
 
-__all__ = ["failovers", "files", "members", "rejections", "replication", "scratch", "slots"]
+__all__ = ["durability", "failovers", "files", "members", "rejections", "replication", "scratch", "slots"]

@@ -28,27 +28,31 @@ class _Drill(NamedTuple):
     stops_nodes: bool
 
 
-class _Impossible(Exception):
+class Impossible(Exception):
     """Earlier faults have left no shard on which this drill could run."""
 
 
-_DRILLS: list[_Drill] = []
+DRILLS: list[_Drill] = []
 
 
 def drill(applies: Callable[[Settings], object], *, stops_nodes: bool = False) -> Callable[[Perform], None]:
     """Register a drill under the name of its function. Unless it `stops_nodes`, no node may be taken for failed."""
-    return lambda perform: _DRILLS.append(_Drill(perform.__name__.replace("_", "-"), perform, applies, stops_nodes))
+    return lambda perform: DRILLS.append(_Drill(perform.__name__.replace("_", "-"), perform, applies, stops_nodes))
 
 
 @fault(1, is_planned=True, runs_alone=True)
 def drills(run: Injection) -> None:
+    run_drills(run, DRILLS)
+
+
+def run_drills(run: Injection, choices: list[_Drill]) -> None:
     world, label = run.world, run.label
-    usable = [each for each in _DRILLS if each.applies(world.settings)]
+    usable = [each for each in choices if each.applies(world.settings)]
     run.rng.shuffle(usable)
     _wait_for_signs_of_life(world)
     for each in usable if run.rng.random() < ALL_DRILLS_RATE else usable[:DRILLS_PER_FAULT]:
         run.label, first_line = f"{label}: {each.name}", len(world.timeline.lines)
-        with world.requiring_progress(f"the drill {each.name}"), suppress(_Impossible):
+        with world.requiring_progress(f"the drill {each.name}"), suppress(Impossible):
             each.perform(run)
             wait_for_recovery(run)
             if not each.stops_nodes:
@@ -140,13 +144,13 @@ def list_shards(run: Injection, *, count_min: int = 1) -> list[list[Node]]:
         each for each in run.world.list_shards() if not run.world.settings.is_cluster or each[0].core.myself.owned
     ]
     if len(shards) < count_min:
-        raise _Impossible
+        raise Impossible
     return shards
 
 
 def choose_shard(run: Injection, *, size_min: int = 1) -> list[Node]:
     """Return a shard that the clients use, with its primary first. End the drill if none is large enough."""
     if not (shards := [each for each in list_shards(run) if len(each) >= size_min and _list_tags(run, each[0])]):
-        raise _Impossible
+        raise Impossible
     run.hit(*(shard := run.rng.choice(shards)))
     return shard

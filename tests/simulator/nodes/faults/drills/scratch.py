@@ -26,7 +26,7 @@ def _is_cheap(settings: Settings) -> bool:
 
 
 @contextmanager
-def _scratch_server(run: Injection, *directives: tuple[str, object]) -> Iterator[Node]:
+def scratch_server(run: Injection, *directives: tuple[str, object]) -> Iterator[Node]:
     world = run.world
     node = Node(world, f"extra{len(world.machines)}")
     shared = [each for each in world.settings.directives.items() if each[0] in _SHARED_DIRECTIVES]
@@ -75,7 +75,7 @@ def restart_from_either_file(run: Injection) -> None:
     rng, saved, is_on, has_aof = run.rng, None, False, False
     has_save_points = rng.random() < 0.5
     delays = ("rdb-key-save-delay", 20_000), ("key-load-delay", 5000)
-    with _scratch_server(run, *[("save", "3600 1")] * has_save_points, *delays) as node:
+    with scratch_server(run, *[("save", "3600 1")] * has_save_points, *delays) as node:
         for _ in range(RESTARTS):
             actions = ["PING", "SAVE", "BGSAVE", "BGREWRITEAOF", "switch", "switch", "FLUSHALL", "BGSAVE; FLUSHALL"]
             for action in rng.choices(actions, k=rng.randint(1, 3)):
@@ -95,7 +95,7 @@ def restart_from_either_file(run: Injection) -> None:
 @drill(_is_cheap)
 def fail_to_append(run: Injection) -> None:
     """The AOF stays off if it cannot start. While it cannot be written, no client sees what a restart would undo."""
-    with _scratch_server(run) as node:
+    with scratch_server(run) as node:
         node.machine.can_fork = False
         require_rejected(node, "Unable to turn on AOF", "CONFIG", "SET", "appendonly", "yes")
         node.machine.can_fork = True
@@ -113,7 +113,7 @@ def fail_to_append(run: Injection) -> None:
 @drill(_is_cheap)
 def mix_two_aofs(run: Injection) -> None:
     """A server does not start if one file of its AOF is from another server."""
-    with _scratch_server(run, ("appendonly", "yes")) as node, _scratch_server(run, ("appendonly", "yes")) as other:
+    with scratch_server(run, ("appendonly", "yes")) as node, scratch_server(run, ("appendonly", "yes")) as other:
         for each in node, other:
             each.call("INCR", "key")
             each.machine.cut_power()
@@ -130,7 +130,7 @@ def mix_two_aofs(run: Injection) -> None:
 @drill(_is_cheap)
 def damage_an_aof(run: Injection) -> None:
     """With a wrong byte before its last write, a server either does not start or has all its data."""
-    with _scratch_server(run, ("appendonly", "yes")) as node:
+    with scratch_server(run, ("appendonly", "yes")) as node:
         for commands in "INCR key; BGREWRITEAOF", "INCR key", "MULTI; INCR key; INCR key; EXEC", "INCR key":
             _send(run, node, commands)
         disk, node.may_exit = node.machine.disk, True
@@ -153,7 +153,7 @@ def damage_an_aof(run: Injection) -> None:
 def share_a_directory(run: Injection) -> None:
     """A second server on a machine starts only with file names of its own, and then keeps its own data."""
     files = run.rng.choice([("appendonly", "yes"), ("save", "3600 1")])
-    with _scratch_server(run, files) as first, _scratch_server(run) as second:
+    with scratch_server(run, files) as first, scratch_server(run) as second:
         _send(run, first, "SET key first; SAVE")
         second.process.terminate(signal.SIGKILL)
         second.machine, second.may_exit = first.machine, True
@@ -175,7 +175,7 @@ def share_a_directory(run: Injection) -> None:
 @drill(_is_cheap)
 def set_copies_aside(run: Injection) -> None:
     """Of the copies that full syncs replace, the largest and the last two stay. A full disk does not stop a cache."""
-    with _scratch_server(run) as primary, _scratch_server(run) as replica:
+    with scratch_server(run) as primary, scratch_server(run) as replica:
         disk, largest = replica.machine.disk, run.rng.randrange(2)
         _send(run, primary, f"REPLICAOF {replica.address.host} 1; REPLICAOF NO ONE")  # It now has a previous history.
         for number in range(5):
@@ -193,7 +193,7 @@ def set_copies_aside(run: Injection) -> None:
 @drill(_is_cheap)
 def write_to_a_replica(run: Injection) -> None:
     """Only the replica can expire its own keys, and a restart discards them."""
-    with _scratch_server(run) as primary, _scratch_server(run, ("replica-read-only", "no")) as replica:
+    with scratch_server(run) as primary, scratch_server(run, ("replica-read-only", "no")) as replica:
         _follow(run, replica, primary)
         _send(run, replica, "SET lasting 1 EX 1000; SET brief 1 PX 150; SAVE")
         require(run, lambda: replica.call("DBSIZE") == 1, f"{replica} does not expire exactly one key")
@@ -206,7 +206,7 @@ def write_to_a_replica(run: Injection) -> None:
 def promote_a_writable_replica(run: Injection) -> None:
     """Its local writes become part of the data, so its AOF and its new replica need them."""
     writable = ("appendonly", "yes"), ("replica-read-only", "no")
-    with _scratch_server(run) as primary, _scratch_server(run, *writable) as replica:
+    with scratch_server(run) as primary, scratch_server(run, *writable) as replica:
         _follow(run, replica, primary)
         _send(run, replica, "INCR key; REPLICAOF NO ONE")
         _send(run, replica, "INCR key")
@@ -221,7 +221,7 @@ def promote_a_writable_replica(run: Injection) -> None:
 def outlast_the_backlog(run: Injection) -> None:
     """A silent replica stops counting and is dropped. Writes after the end of the backlog reach it by a full sync."""
     limits = ("repl-timeout", 2), ("repl-backlog-ttl", 1), ("min-replicas-max-lag", 1)
-    with _scratch_server(run, *limits) as primary, _scratch_server(run) as replica:
+    with scratch_server(run, *limits) as primary, scratch_server(run) as replica:
         _follow(run, replica, primary)
         _send(run, primary, "INCR key; WAIT 1 0; CONFIG SET min-replicas-to-write 1; INCR key")
         replica.process.freeze()

@@ -49,7 +49,7 @@ def choose_move(run: Injection) -> tuple[Node, Node, int]:
     return plan_move(run, [primary for primary, *_ in list_shards(run, count_min=2)])
 
 
-def _list_unused_slots(run: Injection, primary: Node) -> list[int]:
+def list_unused_slots(run: Injection, primary: Node) -> list[int]:
     """Return some of a primary's slots, but not those of the clients or of an unsharded database."""
     pinned = [each.pinned_slot for each in primary.data.keyspace.databases if each.pinned_slot is not None]
     return [*slots_of(primary.core.myself.owned & ~mask_of([*run.load.slots, *pinned]))][1:]
@@ -164,7 +164,7 @@ def write_before_the_handoff(run: Injection) -> None:
 def migrate_concurrently(run: Injection) -> None:
     """Run several jobs at once. One may leave the slots so fragmented that the records travel as deltas."""
     source, target, slot = choose_move(run)
-    unused = _list_unused_slots(run, source)[::2]
+    unused = list_unused_slots(run, source)[::2]
     groups = [slot, *unused[:1]], unused[1:2], unused[2 : run.rng.choice([3, 3, FRAGMENTS])]
     _require_outcome(run, [_start_job(source, target, *slots) for slots in groups if slots], JobState.SUCCESS)
 
@@ -191,7 +191,7 @@ def cancel_migrations(run: Injection) -> None:
     """Cancel running and queued jobs."""
     source, target, slot = choose_move(run)
     with _delay_handoffs(run):
-        jobs = [_start_job(source, target, each) for each in (slot, *_list_unused_slots(run, source)[:2])]
+        jobs = [_start_job(source, target, each) for each in (slot, *list_unused_slots(run, source)[:2])]
         run.sleep_up_to(0.05)
         source.call("CLUSTER", "MIGRATION", "CANCEL", "ID", jobs[-1].name)
         source.call("CLUSTER", *run.rng.choice([["CANCELSLOTMIGRATIONS"], ["MIGRATION", "CANCEL", "ALL"]]))
@@ -214,7 +214,7 @@ def cancel_import(run: Injection) -> None:
 def reassign_slot(run: Injection) -> None:
     """Open and close an empty slot, and then give it to another primary without a migration."""
     nodes, (source, target, _) = run.world.data_nodes, choose_move(run)
-    if not (unused := _list_unused_slots(run, source)):
+    if not (unused := list_unused_slots(run, source)):
         return
     slot = run.rng.choice(unused)
     for node, state, partner in (target, "IMPORTING", source), (source, "MIGRATING", target):
