@@ -25,7 +25,7 @@ name = "cluster-$(openssl rand -hex 4)"
 shards = $(($# / 2))
 replicas = 1
 nodes = [${nodes#, }]
-durability = "async"
+durability = "sync"
 
 [users.default]
 password = { file = "default.password" }

@@ -49,6 +49,8 @@ NOTES = {
 
 def directives_page() -> Iterator[str]:
     """Yield the page's lines. Raise ValueError if a directive has no meaning, or an integer has no unit."""
+    plain = Config()
+    plain.load_args([])
     remaining = {each.name: each for each in create_server(Config()).config.table.values()}
     yield INTRODUCTION
     for section, entries in tomllib.loads(MEANINGS.read_text()).items():
@@ -58,7 +60,7 @@ def directives_page() -> Iterator[str]:
             if type(directive) is Int and isinstance(entry, str):
                 raise ValueError(f"Add the unit of {name} to {MEANINGS}")
             unit, meaning = ("", entry) if isinstance(entry, str) else entry
-            yield f"\n### {name}\n\n{meaning}\n\n{' · '.join(_list_facts(directive, unit))}"
+            yield f"\n### {name}\n\n{meaning}\n\n{' · '.join(_list_facts(directive, unit, plain))}"
     yield "\n## Directives of Redis's and Valkey's modules"
     tuning = [f"`{remaining.pop(name).name}`" for name in TUNING]
     yield f"\nThese tune mechanisms that the built-in modules lack, so any value is ignored: {', '.join(tuning)}."
@@ -68,8 +70,8 @@ def directives_page() -> Iterator[str]:
         raise ValueError(f"Add the meaning of {', '.join(remaining)} to {MEANINGS}")
 
 
-def _list_facts(directive: Directive, unit: str) -> Iterator[str]:
-    default = directive.text(directive.default) if directive.name != "dir" else "."
+def _list_facts(directive: Directive, unit: str, plain: Config) -> Iterator[str]:
+    default = directive.text(getattr(plain, directive.attribute, directive.default)) if directive.name != "dir" else "."
     if isinstance(directive, Memory):
         default, unit = (
             "auto" if isinstance(directive.default, Automatic) else format_memory(directive.default),

@@ -1,4 +1,4 @@
-"""Set up `cluster-durability sync`, and override its safeguards for one operation."""
+"""Choose the mode and the persistence of a new cluster, and override the safeguards of sync mode for one operation."""
 
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,11 +14,14 @@ from .waiting import READY_TIMEOUT_S, wait_for
 
 Durability = Literal["async", "sync"]
 DURABILITIES: tuple[Durability, ...] = ("async", "sync")
+MODE = "cluster-durability"
 MIN_REPLICAS = "min-sync-replicas"
 REPLICA_MINIMUMS = (MIN_REPLICAS, "min-replicas-to-write")
 ALLOW_DATA_LOSS = "cluster-allow-data-loss"
 AOF_SETTINGS = {"appendonly": "yes", "appendfsync": "always"}
 """The default of a sync cluster. With `everysec`, a killed node loses the writes that waited for a running fsync."""
+SNAPSHOT_SETTINGS = {"appendonly": "no", "appendfsync": "everysec"}
+"""Redis's defaults, which an async cluster gets in place of a node's default AOF."""
 SYNC_SETTINGS = (MIN_REPLICAS, *AOF_SETTINGS)
 
 
@@ -28,12 +31,10 @@ def sync_settings(replicas: int) -> dict[str, str]:
 
 
 def durability_settings(durability: Durability, replicas: int) -> dict[str, str]:
-    """Return the directives for a new cluster."""
+    """Return the directives for the config files of a new cluster."""
     if durability not in DURABILITIES:
         raise ValueError(f"Invalid durability {durability!r}: expected 'async' or 'sync'")
-    if durability == "async":
-        return {}
-    return {"cluster-durability": "sync", **sync_settings(replicas)}
+    return {MODE: durability, **(sync_settings(replicas) if durability == "sync" else SNAPSHOT_SETTINGS)}
 
 
 def wait_for_aof(connection: AdminConnection) -> None:

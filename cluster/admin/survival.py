@@ -1,4 +1,4 @@
-"""What a cluster's persistence settings survive: the Persistence table of docs/guides/consistency.md."""
+"""What a cluster's persistence settings survive: the Persistence table of docs/guides/async-mode.md."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import closing
@@ -9,6 +9,10 @@ from pyredis_cluster.node.config.table import PERSISTENCE_SETTINGS
 from .settings import read_settings
 from .topology import Member
 
+PROMISE = (
+    "An acknowledged write survives any crashes and power cuts, "
+    "and the loss of any one disk while its shard had a second copy."
+)
 EVENTS = ("all nodes are stopped", "all nodes are killed", "all nodes lose power")
 
 
@@ -64,3 +68,19 @@ def read_losses(members: Sequence[Member]) -> dict[str, str]:
             by_node.append(predict_losses(settings))
     by_event = zip(EVENTS, *by_node, strict=True)
     return {event: max(losses, key=lambda loss: loss.rank).value for event, *losses in by_event}
+
+
+def describe_guarantee(members: Sequence[Member]) -> str:
+    """Return `PROMISE` if the nodes' settings give it, and otherwise a table of what they can lose.
+
+    Raises:
+        OperatorError: If a node's settings cannot be read.
+    """
+    losses, is_sync = read_losses(members), all(member.is_sync for member in members)
+    if is_sync and {*losses.values()} == {Loss.NONE.value} and not any(each.allows_data_loss for each in members):
+        return PROMISE
+    if not all(member.is_primary for member in members):
+        tail = "those that had not reached it when its primary failed"
+        losses = {"a replica takes over": Loss.NONE.value if is_sync else tail, **losses}
+    rows = (f"  {event + ':':<23}{loss}" for event, loss in losses.items())
+    return "\n".join(["Acknowledged writes that can be lost when", *rows])

@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ..admin.connections import Access, AdminConnection, in_parallel
-from ..admin.durability import MIN_REPLICAS, Durability, sync_settings
-from ..admin.plan import Address, ShardLayout, choose_replicas, lacks_spare_voter, plan_layout
+from ..admin.durability import MODE, Durability
+from ..admin.plan import Address, ShardLayout, choose_replicas, plan_layout
 from ..admin.settings import read_settings
 from ..admin.topology import Member, Topology, read_member
 from ..admin.waiting import describe_unjoined, describe_unready, wait_until_members
@@ -37,12 +37,12 @@ def create_cluster(
     access: Access,
     report: Callable[[str], None],
     answer_timeout_s: float = 0.0,
-    durability: Durability = "async",
+    durability: Durability | None = None,
 ) -> CreateResult:
     """Form a cluster or finish forming it, and wait until it is ready. A complete one is left unchanged.
 
     Witnesses join without being part of a shard. `report` is called before each step. Nodes have `answer_timeout_s` to
-    start responding. With the default `durability`, the nodes' own configuration decides the mode.
+    start responding. Without `durability`, the nodes' own configuration decides the mode.
 
     Raises:
         OperatorError: If a node is unreachable, holds data or belongs to another cluster, or if a step keeps failing.
@@ -59,16 +59,13 @@ def create_cluster(
         data_nodes = [each for each in members if not each.myself.is_witness]
         replicas = choose_replicas(replicas, len(data_nodes))
         shards = len(plan_layout([each.address for each in data_nodes], replicas))
-        spec = ClusterSpec(shards, replicas, tuple(addresses), keeps_spares=False)
-        if durability == "sync":
-            spec = replace(spec, durability="sync", entries=_choose_sync_settings(data_nodes, replicas))
+        spec = ClusterSpec(shards, replicas, tuple(addresses), durability, keeps_spares=False)
+        if foreign := [each for each in members if not each.is_pyredis]:
+            if durability == "sync":
+                raise OperatorError(f"{foreign[0].address} does not support --durability sync. Nothing was changed.")
+            spec = replace(spec, durability=None)
         if _is_formed(members, spec):
             return CreateResult(None, wait_until_members(connections, describe_unready))
-        if lacks_spare_voter(len(members), replicas) and (spec.durability or any(each.is_sync for each in members)):
-            raise PlanError(
-                "in sync mode, two nodes stop serving when either fails: one survivor is not a majority. Nothing was "
-                "changed. Add the address of a third node, which may have `cluster-witness yes`, or use async mode."
-            )
         if replicas:
             _require_node_login(data_nodes[0])  # Its catalog may configure the others.
         runner = Runner(spec, access, report, may_create=True)
@@ -90,10 +87,12 @@ def _is_formed(members: Sequence[Member], spec: ClusterSpec) -> bool:
     serving = [each for each in members if sum(view.slot_count for view in each.views.values()) == SLOT_COUNT]
     if not serving:
         return False
-    if spec.durability and not serving[0].is_sync:
+    if spec.durability and serving[0].is_sync != (spec.durability == "sync"):
+        kind = "a synchronous" if serving[0].is_sync else "an asynchronous"
+        first = "" if serving[0].is_sync else "`config set appendonly yes appendfsync always` and "
         raise OperatorError(
-            "the nodes already form an asynchronous cluster. Nothing was changed. "
-            "To switch it, run `config set appendonly yes appendfsync always` and `config set cluster-durability sync`."
+            f"the nodes already form {kind} cluster. Nothing was changed. "
+            f"To switch it, run {first}`config set {MODE} {spec.durability}`."
         )
     # The last slots are assigned last, unless the first node takes all of them.
     has_one_shard = spec.shards == len(serving[0].slot_map) == 1
@@ -114,17 +113,3 @@ def _require_node_login(node: Member) -> None:
         values = read_settings(node.connection, ["requirepass", "masterauth", "tls-auth-clients-user"])
         if values["requirepass"] and not values["masterauth"] and values.get("tls-auth-clients-user", "off") == "off":
             raise PlanError(f"{node.address} has `requirepass`, so it needs `masterauth`. Nothing was changed.")
-
-
-def _choose_sync_settings(nodes: Sequence[Member], replicas: int) -> dict[str, str]:
-    """Return the defaults of sync mode, except where the nodes' own files have made a choice."""
-    for node in nodes:
-        if not node.is_pyredis:
-            raise OperatorError(f"{node.address} does not support --durability sync. Nothing was changed.")
-    settings = sync_settings(replicas)
-    # `everysec` is no choice: it is the default, and loses acknowledged writes when all nodes are killed.
-    if all(read_settings(node.connection, ["appendfsync"])["appendfsync"] == "no" for node in nodes):
-        del settings["appendfsync"]
-    if minimum := max(int(read_settings(node.connection, [MIN_REPLICAS])[MIN_REPLICAS]) for node in nodes):
-        settings[MIN_REPLICAS] = str(minimum)
-    return settings

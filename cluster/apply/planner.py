@@ -54,12 +54,12 @@ def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     """Only the first step is taken, so each line may assume that those above it have nothing left to do."""
     require_authority(spec, state)
     unassigned = _find_unassigned(spec, state)
-    yield from _set_defaults(spec, state)
     if not state.owners:  # A new cluster has its users and its mode before it can accept a write.
+        if missing := {name: value for name, value in spec.defaults.items() if name not in state.catalog}:
+            yield SetEntries(missing)
         founder = next(node for node in state.nodes if node.is_member and not (node.is_witness or node.primary_id))
         _wait_for([founder.problem])
-        yield from _switch_mode(spec, state)
-        yield AssignSlots(((founder, unassigned[0]),))
+        yield AssignSlots(((founder, unassigned[0]),), spec.durability)
 
     # Restore redundancy, even while some nodes are down.
     if joining := tuple(node for node in state.nodes if not node.is_member):
@@ -79,7 +79,8 @@ def _list_by_urgency(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     _wait_for([*state.silent, *(node.problem for node in state.nodes if node.is_listed or not node.is_up)])
     if unassigned and len(layout) == spec.shards:
         yield AssignSlots(tuple(zip((node for node in layout if not node.slots), unassigned, strict=True)))
-    yield from _switch_mode(spec, state)
+    if spec.durability and state.is_sync != (spec.durability == "sync"):
+        yield SetDurability(spec.durability)
     yield from _raise_replica_minimums(spec, state)
     yield from _retire(spec, state, layout)
     yield from _divide_slots(spec, state, layout)
@@ -127,23 +128,12 @@ def _find_unassigned(spec: ClusterSpec, state: ClusterState) -> list[tuple[int, 
     return ranges[len(owners) :]
 
 
-def _set_defaults(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
-    missing = {name: value for name, value in spec.entries.items() if name not in state.catalog}
-    if missing and not spec.name:
-        yield SetEntries(missing)
-
-
 def _raise_replica_minimums(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
     """Make writes depend on more replicas only once every shard has them in sync."""
     available = min(sum(each.is_ready for each in state.shard_of(node)[1:]) for node in state.owners)
     for name, count in spec.replica_minimums.items():
         if int(state.catalog.get(name, 0)) < count <= available:
             yield SetEntries({name: str(count)})
-
-
-def _switch_mode(spec: ClusterSpec, state: ClusterState) -> Iterator[Step]:
-    if spec.durability and state.is_sync != (spec.durability == "sync"):
-        yield SetDurability(spec.durability)
 
 
 def _protect_majority(state: ClusterState, joining: int) -> Iterator[Step]:

@@ -15,6 +15,7 @@ from ..admin.losses import Loss, Risk, require_allowed
 from ..admin.plan import Address
 from ..admin.waiting import READY_TIMEOUT_S, describe_unready
 from ..errors import ClusterUnready, OperatorError, PlanError
+from .defaults import choose_defaults
 from .identity import require_identity
 from .observe import Observation
 from .planner import choose_step, plan_steps, require_authority
@@ -167,6 +168,11 @@ class Runner(_Worker):
         if cluster.state.owners:
             self._member_ids = members
 
+    def _add_defaults(self, cluster: Observation) -> None:
+        if not cluster.state.owners:
+            nodes = sorted(cluster.nodes.values(), key=lambda node: node is not cluster.reference)
+            self._spec = replace(self._spec, defaults=choose_defaults(self._spec, nodes))
+
     def _plan_store(self, cluster: Observation) -> StoreSpec | None:
         """Return the change of the catalog that is still needed. Raise PlanError if another run has made one."""
         spec, catalog = self._spec, cluster.state.catalog
@@ -211,6 +217,7 @@ class Runner(_Worker):
 
     def _fill_plan(self, plan: Plan, cluster: Observation) -> None:
         state = cluster.state
+        self._add_defaults(cluster)
         if not state.silent:
             voters = [node.location for node in state.nodes if node.is_listed and node.is_up]
             plan.warnings = [*map(str, examine_voter_placement(voters))]
@@ -245,6 +252,7 @@ class Runner(_Worker):
                     previous_slots, slots = slots, [node.slots for node in cluster.state.owners]
                     if is_syncing or slots != previous_slots:  # A watcher may be the one that moves them.
                         busy_s = min(started_s, progress_s + FULL_SYNC_TIMEOUT_S)
+                    self._add_defaults(cluster)
                     if not (self._store(cluster) or self._advance(cluster, cluster.state)):
                         return
                 progress_s = busy_s = time.monotonic()

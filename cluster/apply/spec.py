@@ -19,7 +19,7 @@ from pyredis_cluster.node.storage.codecs.versions import check_version
 
 from ..admin.acl import find_password
 from ..admin.catalog import APPLY_ENTRIES, NAME, SPEC
-from ..admin.durability import DURABILITIES, REPLICA_MINIMUMS, Durability, sync_settings
+from ..admin.durability import DURABILITIES, MODE, REPLICA_MINIMUMS, Durability, sync_settings
 from ..admin.plan import Address
 from ..admin.settings import canonical_name
 from ..errors import PlanError
@@ -35,9 +35,10 @@ class ClusterSpec:
 
     Attributes:
         replicas: The number per shard.
-        durability: None leaves the mode as it is.
+        durability: None leaves the mode as it is. For a new cluster, the nodes' configuration then decides.
         entries: The users and settings, as CATALOG SET takes them.
-        name: "" for the goal of `create` or `scale`, which is not stored. Its entries are only defaults.
+        name: "" for the goal of `create` or `scale`, which is not stored.
+        defaults: The settings that a new cluster gets unless its catalog has them. They are not stored.
         entry_names: The entries that the file has set. The next file withdraws those that it lacks.
         replica_minimums: The entries that make writes depend on replicas.
         keeps_spares: Whether the nodes that no shard needs stay empty, instead of being additional replicas.
@@ -54,6 +55,7 @@ class ClusterSpec:
     replica_minimums: Mapping[str, int] = field(default_factory=dict)
     keeps_spares: bool = True
     max_bytes_per_s: int = 0
+    defaults: Mapping[str, str] = field(default_factory=dict)
 
     def encode(self) -> str:
         """Return the value of the catalog's `SPEC`. The name, the users and the settings are entries of their own."""
@@ -187,7 +189,7 @@ class _Parser:
             key, name = f"settings.{given}", canonical_name(given)
             if name in (*settings, *APPLY_ENTRIES):
                 raise PlanError(f"{key}: it is repeated, or reserved")
-            if name == "cluster-durability":
+            if name == MODE:
                 raise PlanError(f"{key}: use `durability` at the top of the file")
             if isinstance(value, bool):
                 value = "yes" if value else "no"

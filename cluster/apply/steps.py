@@ -8,7 +8,7 @@ from .._util.terminal import counted
 from ..admin import membership
 from ..admin.catalog import change_catalog, set_entries
 from ..admin.connections import in_parallel
-from ..admin.durability import Durability
+from ..admin.durability import MODE, Durability
 from ..admin.evictions import list_placement_losses
 from ..admin.losses import Loss, LossRefused
 from ..admin.persistence import list_departure_losses
@@ -80,14 +80,19 @@ class SetDurability(Step):
         return replace(state, is_sync=self.mode == "sync")
 
     def run(self, cluster: Observation) -> None:
-        cluster.topology.primaries[0].connection.call("CONFIG", "SET", "cluster-durability", self.mode)
+        cluster.topology.primaries[0].connection.call("CONFIG", "SET", MODE, self.mode)
 
 
 @dataclass(frozen=True)
 class AssignSlots(Step):
-    """Give the primaries of a new cluster their inclusive ranges, in order."""
+    """Give the primaries of a new cluster their inclusive ranges, in order.
+
+    Attributes:
+        mode: What the first slots make the cluster's mode, in place of their node's `cluster-durability`.
+    """
 
     ranges: tuple[tuple[Node, tuple[int, int]], ...]
+    mode: Durability | None = None
 
     def describe(self) -> list[str]:
         return [f"assign slots {first}-{last} to {node}" for node, (first, last) in self.ranges]
@@ -95,13 +100,15 @@ class AssignSlots(Step):
     def predict(self, state: ClusterState) -> ClusterState:
         for node, (first, last) in self.ranges:
             state = state.changed([node], slots=tuple(range(first, last + 1)))
-        return state
+        return replace(state, is_sync=self.mode == "sync") if self.mode else state
 
     def run(self, cluster: Observation) -> None:
         if not cluster.state.owners:
             membership.prepare_founders([*cluster.nodes.values()])
             _create_catalog(cluster)
         for node, bounds in self.ranges:
+            if self.mode:
+                cluster.nodes[node.id].connection.call("CONFIG", "SET", MODE, self.mode)
             cluster.nodes[node.id].connection.call("CLUSTER", "ADDSLOTSRANGE", *bounds)
 
 

@@ -23,6 +23,7 @@ from ..admin.evictions import list_setting_losses
 from ..admin.losses import Loss, Risk
 from ..admin.settings import read_settings
 from ..errors import NodeRefused, PlanError
+from .defaults import require_third_voter
 from .observe import Observation
 from .spec import ClusterSpec
 from .state import ClusterState
@@ -86,7 +87,10 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
         writes = preview_entries(members, request)
     if not (changes := {name: value for name, value in writes.items() if value != catalog.get(name)}):
         return None
-    _require_enough_replicas(spec, cluster, writes)
+    is_sync = spec.durability == "sync" if spec.durability else state.is_sync
+    _require_enough_replicas(spec, cluster, writes, is_sync=is_sync)
+    if is_sync and not (state.is_sync and sum(node.is_member for node in state.nodes) == 2):  # A pair may stay one.
+        require_third_voter(spec)
     current = read_settings(members[0].connection, changes) | {NAME: "", **catalog}
     lines = [*_describe_layout(previous, spec), *_describe_entries(current, changes)]
     losses = (
@@ -99,9 +103,10 @@ def plan_store(spec: ClusterSpec, cluster: Observation, allowed: Collection[Risk
     )
 
 
-def _require_enough_replicas(spec: ClusterSpec, cluster: Observation, changed: Collection[str]) -> None:
+def _require_enough_replicas(
+    spec: ClusterSpec, cluster: Observation, changed: Collection[str], *, is_sync: bool
+) -> None:
     """Raise PlanError if a setting that the file leaves alone needs more replicas than the file asks for."""
-    is_sync = spec.durability == "sync" if spec.durability else cluster.state.is_sync
     for primary in cluster.topology.primaries:
         for name, count in read_settings(primary.connection, REPLICA_MINIMUMS).items():
             applies = name not in (*changed, *spec.entries) and (is_sync or name != "min-sync-replicas")

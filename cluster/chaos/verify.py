@@ -78,11 +78,11 @@ class VerifyOptions:
     seed: int = 0
     shards: int = 3
     replicas: int = 1
-    durability: Durability = "async"
+    durability: Durability = "sync"
     rate_per_s: float = 600.0
     large_key_size: int = 20_000
     faults: Sequence[Fault] = tuple(
-        fault for fault in FAULTS.values() if not fault.needs_firewall and fault.durability != "sync"
+        fault for fault in FAULTS.values() if not fault.needs_firewall and fault.durability != "async"
     )
     workloads: Sequence[str] = WORKLOAD_NAMES
     settings: Sequence[tuple[str, str]] = ()
@@ -101,7 +101,7 @@ def run_verify(
         OperatorError: If the cluster cannot be started.
     """
     password = secrets.token_hex(8)
-    directives = SETTINGS | durability_settings(options.durability, options.replicas) | dict(options.settings)
+    directives = durability_settings(options.durability, options.replicas) | SETTINGS | dict(options.settings)
     settings = [*directives.items(), ("user", f"{LOAD_USER} on >{password} ~* &* +@all")]
     with temporary_arena(options, options.shards * (1 + options.replicas), settings, log_directory) as arena:
         arena.cluster.lay_out(plan_layout(arena.cluster.addresses, options.replicas))

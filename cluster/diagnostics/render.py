@@ -44,7 +44,7 @@ def render_status(status: ClusterStatus) -> RenderableType:
         (status.state, style),
         f"   {status.slots_covered} of {SLOT_COUNT} slots served by {counted(shard_count, 'shard')}",
         f"   epoch {status.epoch}",
-        "   durability sync" if status.durability == "sync" else "",
+        f"   durability {status.durability}",
         *reasons,
     )
     table, slot_map = _status_table(status.shards), render_slot_map(status.shards)

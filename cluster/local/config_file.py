@@ -11,6 +11,7 @@ from pyredis_cluster.node.config.table import PATH_LINES
 from pyredis_cluster.node.protocol.quoting import split_args
 
 from .._util.files import write_atomically
+from ..admin.durability import MODE, Durability
 from ..admin.settings import canonical_name
 from ..errors import LaunchError
 from .directory import (
@@ -70,6 +71,12 @@ def unquote(text: str) -> str:
     """Undo `quote_argument`. Return "" unless the text is exactly one argument."""
     words = split_args(os.fsencode(text)) or []
     return os.fsdecode(words[0]) if len(words) == 1 else ""
+
+
+def read_mode(settings: Iterable[tuple[str, str]]) -> Durability:
+    """Return the mode of a new cluster whose nodes have these directives."""
+    values = {name.lower(): unquote(value).lower() for name, value in settings}
+    return "async" if values.get(MODE) == "async" else "sync"
 
 
 def with_values(settings: Sequence[tuple[str, str]], values: Mapping[str, str]) -> list[tuple[str, str]]:

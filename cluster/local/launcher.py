@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
-from pyredis_cluster.gossip.model.nodes_conf import initial_text
+from pyredis_cluster.gossip.model.nodes_conf import _CHECKSUM, _append_checksum, initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
 from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.cluster.catalog.model import SETTING, USERS, Catalog, Change, Holding, Writes
@@ -36,6 +36,7 @@ from .config_file import (
     check_setting,
     format_config,
     make_setting_movable,
+    read_mode,
     unpin_config,
     unquote,
     with_values,
@@ -355,7 +356,8 @@ class LaunchedCluster:
     def lay_out(self, shards: Sequence[ShardLayout]) -> None:
         """Write each new node's nodes.conf and catalog, so that they start as a cluster without MEET or ADDSLOTS.
 
-        Nodes that are in no shard become witnesses.
+        Nodes that are in no shard become witnesses. The files have the mode, because a directive cannot change the mode
+        of nodes that have slots.
         """
         ids = {address: secrets.token_hex(NODE_ID_BYTES) for address in self.addresses}
         records = {
@@ -372,7 +374,10 @@ class LaunchedCluster:
         catalog = Catalog().apply(Change(1 + secrets.randbits(60), "The cluster was created", {}))
         for address, node_id in ids.items():
             path = self.node_directory(address.port) / NODES_FILE_NAME
-            path.write_text(initial_text(records.values(), node_id))
+            text = initial_text(records.values(), node_id)
+            if read_mode(self.settings) == "sync":
+                text = _append_checksum(text.rpartition(_CHECKSUM)[0] + " durability 1:sync")
+            path.write_text(text)
             store.CatalogStore(str(path)).save(Holding(catalog), members=(node_id, *ids.values()))
 
     def lay_out_sentinels(self) -> None:

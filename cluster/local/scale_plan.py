@@ -5,6 +5,7 @@ from dataclasses import asdict, dataclass
 from statistics import median_high
 
 from .._util.files import write_atomically
+from ..admin.plan import lacks_spare_voter
 from ..admin.topology import Member, Topology
 from ..errors import LaunchError, PlanError
 from .directory import SCALE_PLAN_NAME
@@ -20,7 +21,7 @@ class ScalePlan:
     Attributes:
         staying: The addresses of the members that remain.
         joining: The ports of the local nodes to start.
-        leaving: The ports of the local nodes to delete.
+        leaving: The ports of the local nodes to delete. If there are any, a joining node is a witness.
     """
 
     shards: int
@@ -79,4 +80,7 @@ def plan_scale(cluster: LaunchedCluster, topology: Topology, shards: int, first_
         joining.append(port)
     replicas = min(size, (data_nodes + len(joining)) // shards) - 1
     leaving = [node.port for node in map(cluster.find_node, leaving_ids) if node]
+    if leaving and topology.is_sync and lacks_spare_voter(len(staying), replicas):
+        joining.append(first_port or cluster.next_port())
+        require_free_ports(cluster.bind, joining[0])
     return ScalePlan(shards, replicas, [str(each.address) for each in staying], joining, leaving)

@@ -90,12 +90,12 @@ class Target:
             self.local.require_cluster_mode()
         return read_topology(self.running_seeds(), self.access, self.identity, allow_standalone=allow_standalone)
 
-    def start_new_node(self, topology: Topology, port: int) -> LaunchedNode:
+    def start_new_node(self, topology: Topology, port: int, *, witness: bool = False) -> LaunchedNode:
         """Start an empty local node that has the cluster's logins. The caller holds the lock."""
         local, catalog = self.require_local(), read_catalog(topology.members.values())
         entries = {name: value for name, value in catalog.items() if name in LOGIN_ENTRIES}
         login = None if entries else next((read_login(member.connection) for member in topology.primaries), None)
-        node = local.add_node(port, login=login)
+        node = local.add_node(port, witness=witness, login=login)
         try:
             local.save()
             local.seed_catalog(node, entries)

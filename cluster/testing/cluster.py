@@ -20,6 +20,7 @@ from .supervisor import supervised
 
 GATEWAY_DATABASE = 1
 """The first unsharded database, which `gateway_url` selects."""
+_REDIS_MIGRATION = {"cluster-migrate-key-by-key": "yes"}
 _MISSING_KEY_DIGEST = b"0" * 40
 
 
@@ -38,7 +39,7 @@ class LocalCluster(Lifecycle):
     Args:
         shards: The number of primaries.
         replicas: The number of replicas per primary.
-        durability: With "sync", no failover or crash loses an acknowledged write. See `create --durability sync`.
+        durability: The default behaves as Redis does. With "sync", as after `create`, no acknowledged write is lost.
         settings: redis.conf directives for all nodes.
         port: The first node's port. The others use the following ports. By default, free ports are chosen.
         tls: Whether to accept only TLS, with generated certificates.
@@ -62,7 +63,7 @@ class LocalCluster(Lifecycle):
         users: Users | None = None,
         modules: Modules = (),
     ) -> None:
-        directives = {**durability_settings(durability, replicas), **(settings or {})}
+        directives = {**durability_settings(durability, replicas), **_REDIS_MIGRATION, **(settings or {})}
         self._group = NodeGroup(
             shards, replicas, directives, port, tls=tls, password=password, users=users, modules=modules
         )

@@ -5,7 +5,8 @@ imagePullSecrets: []
 # These go into cluster.toml. There are shards * (1 + replicas) pods, but at least three, and five in place of four.
 shards: 3
 replicas: 1
-durability: async
+# `sync` or `async`. If it is empty, a new cluster is in sync mode, and an existing cluster keeps its mode.
+durability: ""
 settings:
   maxmemory: 512mb
 # The ACL rules of each user but `default`. Its password is NAME.password in the Secret RELEASE-auth.

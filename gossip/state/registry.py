@@ -51,8 +51,6 @@ class Registry:
         self.incarnation = view.boot
         self.digest = 0
         """This state's contribution to the core's digest."""
-        self._was_sync_alone: bool | None = None
-        """The mode that was set before this node met any other, which takes the place of the configured one."""
         if saved is not None and saved.durability is not None:
             self._set_mode(*saved.durability)
             for sync_set in saved.sync_sets:
@@ -64,16 +62,13 @@ class Registry:
 
     def establish(self) -> None:
         """Make the configured mode the cluster's, because this node has claimed unassigned slots."""
-        wants_sync = self._config.sync_durability if self._was_sync_alone is None else self._was_sync_alone
-        if wants_sync and not self.mode_epoch:
+        if self._config.sync_durability and not self.mode_epoch:
             self.change_mode(is_sync=True)
 
     def withdraw_mode(self) -> None:
-        """Treat the mode that this node set while it was alone as configuration, which only `establish` applies."""
+        """Drop the mode that this node set while it was alone, so that it cannot override a cluster's."""
         if self.mode_epoch:
-            was_sync = self.is_sync
             self.forget()
-            self._was_sync_alone = was_sync
 
     def change_mode(self, *, is_sync: bool) -> None:
         """Publish a mode under the next epoch."""
@@ -92,7 +87,6 @@ class Registry:
 
     def forget(self) -> None:
         """Return to the state of a new node (CLUSTER RESET)."""
-        self._was_sync_alone = None
         self._set_mode(0, False)
         self._on_mode_changed()
         self._outbox.emit(DurabilityChanged())

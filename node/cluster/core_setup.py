@@ -81,9 +81,10 @@ def create_core(
     config = context.config
     if config.cluster_witness and (record.slots or record.primary_id):
         raise ListenError("cluster-witness yes: this node owns slots or is a replica; run CLUSTER RESET first")
+    is_formed = saved is not None and any(each.slots for each in saved.records.values())  # See `_follow_mode`.
     ours = ClusterConfig(
         tags_prove_membership=bool(config.cluster_secret or config.cluster_secret_file),
-        sync_durability=config.cluster_durability == "sync",
+        sync_durability=config.cluster_durability == "sync" and not is_formed,
         unsharded_databases=sum(1 << number for number in config.cluster_unsharded_databases),
     )
     _read_config(config, ours)
@@ -103,6 +104,32 @@ def follow_config(driver: CoreDriver, config: Config, bus_port: int) -> None:
     _announce(driver.core, config, bus_port)
     for name in CORE_DIRECTIVES:
         config.on_change(name, on_change)
+    _follow_mode(driver, config)
+
+
+def _follow_mode(driver: CoreDriver, config: Config) -> None:
+    """Let `cluster-durability` choose the mode of a new cluster. Once any member has slots, it only shows the mode."""
+    # 1. An async cluster has recorded no mode. 2. A node with the default, sync, joins or restarts. 3. It claims a slot.
+    core = driver.core
+    own = shown = config.cluster_durability
+
+    def on_config_set() -> None:
+        nonlocal own, shown
+        own = shown = config.cluster_durability
+        core.config.sync_durability = own == "sync"
+
+    def update() -> None:
+        nonlocal shown
+        if core.durability.mode_epoch or any(node.record.slots for node in core.nodes.values()):
+            mode = "sync" if core.durability.is_sync else "async"
+        else:
+            mode = own if len(core.nodes) == 1 else shown  # A cluster keeps its mode if all slots are deleted.
+        if mode != shown:
+            config.cluster_durability = shown = mode
+        core.config.sync_durability = mode == "sync"
+
+    config.on_change("cluster-durability", on_config_set)
+    driver.after_effects.append(update)
 
 
 def _read_config(config: Config, ours: ClusterConfig) -> None:

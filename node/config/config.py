@@ -70,7 +70,7 @@ class Config:
         def __setattr__(self, name: str, value: Any) -> None: ...
 
     def __init__(self, **values: str) -> None:
-        """Start from the defaults and apply the given directives, as in `Config(port="7000")`."""
+        """Start from the table's defaults and apply the given directives, as in `Config(port="7000")`."""
         self.table = by_name()
         self._path: TrackedPath | None = None
         self.renames: list[tuple[str, str]] = []
@@ -83,6 +83,8 @@ class Config:
         """Not a directive, because a node must accept no payload that its replicas would reject."""
         self.container_limit_bytes = 0
         """The memory limit of the node's cgroup, or 0."""
+        self.has_default_aof = False
+        """Whether the node started with an AOF because its configuration says nothing about persistence."""
         self.is_sentinel = False
         self.sentinel_lines: list[SentinelLine] = []
         self._module_lines: list[tuple[int, bytes]] = []
@@ -129,6 +131,7 @@ class Config:
             lines = self._read(args[0])
             args = args[1:]
         elif not args:
+            self._choose_persistence()
             return
         try:
             options, from_stdin = argv_to_lines(args)
@@ -160,6 +163,7 @@ class Config:
             raise file_error(f"{kind} has no data. Remove cluster-enabled, replicaof, appendonly and loadmodule.")
         if self.cluster_enabled:
             self.databases = 1
+        self._choose_persistence()
         self._clamp_hz()
         self._reject_unsupported()
         self.table["locale-collate"].effect(self.locale_collate)
@@ -169,12 +173,29 @@ class Config:
             except OSError as error:
                 raise file_error(f"Can't open the log file: {error.strerror}") from None
 
+    def _choose_persistence(self) -> None:
+        """Give a server with data an AOF with `appendfsync always`, unless its configuration chooses otherwise.
+
+        A file, include or argument that sets `save` or `appendonly` gets Redis's defaults for the rest. CONFIG REWRITE
+        always writes `save`, so the table must keep Redis's defaults. CONFIG SET and the catalog change only the
+        directive that they name.
+        """
+        has_data = not (self.is_sentinel or self.gateway_nodes or self.cluster_witness)
+        if has_data and not self.is_given("save") and not self.is_given("appendonly"):
+            self.has_default_aof = self.appendonly = True
+            if not self.is_given("appendfsync"):
+                self.appendfsync = "always"
+
+    def is_given(self, name: str) -> bool:
+        """Return whether the config file, one of its includes or an argument has set a directive."""
+        return name in self._source_lines
+
     def _apply_lines(self, lines: Sequence[bytes], depth: int) -> None:
         for number, raw in enumerate(lines, 1):
             line = strip_line(raw)
             if not line or line.startswith(b"#"):
                 continue
-            name = as_text(line.split(maxsplit=1)[0]).lower()
+            name = as_text(line.split(maxsplit=1)[0]).lower().strip("\"'")
             if is_of_module(name) and name not in self.table:
                 self._module_lines.append((number, line))
                 continue

@@ -12,6 +12,7 @@ from ..host.files import write_atomically
 from ..host.system import HOST
 from ..protocol.quoting import quote_if_needed, split_args
 from .kinds import Directive, quote_text
+from .table import PERSISTENCE_SETTINGS
 from .text import split_lines, strip_line
 
 if TYPE_CHECKING:
@@ -89,7 +90,9 @@ def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, ever
         if directive.name not in seen:
             seen.add(directive.name)
             value: Any = getattr(config, directive.attribute)
-            file.put(directive.name, directive.lines(value), everything)
+            # An include may have another value, which would return unless this file overrides it.
+            overrides = directive.name in PERSISTENCE_SETTINGS and config.is_given(directive.name)
+            file.put(directive.name, directive.lines(value), everything or overrides)
     file.put(_LOADMODULE, [(f"loadmodule {quote_text(source)}", True) for source in config.modules], everything)
     users = (b" ".join(map(quote_if_needed, line.split(b" "))) for line in users)  # An ACL file has no quoting.
     file.put(_USER, [(line.decode("utf-8", "surrogateescape"), True) for line in users], everything)

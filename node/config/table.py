@@ -288,7 +288,7 @@ CLUSTER: tuple[Directive, ...] = (
     String("cluster-config-file", "nodes.conf", IMMUTABLE, nullable=False),
     Int("cluster-node-timeout", CLUSTER_NODE_TIMEOUT_DEFAULT_MS, 0, LONG_MAX),
     Int("cluster-busy-timeout", 15_000, 0, LONG_MAX, HIDDEN),
-    Enum("cluster-durability", "async", ("async", "sync"), HIDDEN),
+    Enum("cluster-durability", "sync", ("async", "sync"), HIDDEN),
     Int("min-sync-replicas", 0, 0, SYNC_MEMBERS_MAX - 1, HIDDEN),
     Bool("cluster-allow-data-loss", False, HIDDEN),
     Bool("cluster-migrate-key-by-key", False, HIDDEN),

@@ -68,7 +68,12 @@ class Loader:
                 self.append_only.files.claim()
             self.persistence.claim()
         except OSError as error:
-            raise LoadError(f"Can't open the data files: {error}") from None
+            message = f"Can't open the data files: {error}"
+            if not isinstance(error, FileInUseError):
+                message += f". Make {HOST.getcwd()} writable, or choose another `dir`"
+            if self._config.has_default_aof:
+                message += ". To run without an AOF, set `appendonly no`"
+            raise LoadError(message) from None
         try:
             latest = self._compare_files()
         except LoadError as error:  # As in Redis, bad files are reported after "Server initialized".
@@ -91,6 +96,13 @@ class Loader:
         if self._config.appendonly and self._config.rdbchecksum and both.may_hide_later_data():
             return Latest.RDB  # The load reports the damage.
         if not both.are_related():
+            # 1. A and B share a directory, each with its own dbfilename. 2. A stops. 3. B must not load A's AOF.
+            if self._config.has_default_aof:
+                raise LoadError(
+                    f"{HOST.absolute(files.directory)} does not belong to {HOST.absolute(self.persistence.rdb_path)}. "
+                    "Give each node its own dir or appenddirname. "
+                    "To load that AOF, set `appendonly yes`, and to load that RDB file, set `appendonly no`"
+                )
             return Latest.EITHER
         try:
             files.lock.acquire(files.manifest_path)

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from pyredis_cluster.admin.connections import Access
+from pyredis_cluster.admin.durability import durability_settings
 from pyredis_cluster.client.protocol.errors import ClientError
 from pyredis_cluster.client.transport.connection import Connection
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
@@ -14,6 +15,8 @@ from .processes import free_port, wait_until
 
 NODES = 6
 TOOL_TIMEOUT_S = 300.0
+AS_IN_REDIS = (*durability_settings("async", 0).items(),)
+"""The directives for async mode and Redis's persistence. Later directives override them."""
 
 
 class RunningNodes:
@@ -121,10 +124,16 @@ class RunningNodes:
         self.local.remove_node(node)
 
 
-def start_nodes_in(directory: Path, settings: Sequence[tuple[str, str]], count: int = NODES) -> RunningNodes:
-    """Start nodes that have not met each other. Stop them with `local.destroy()`."""
+def start_nodes_in(
+    directory: Path,
+    settings: Sequence[tuple[str, str]],
+    count: int = NODES,
+    *,
+    base: Sequence[tuple[str, str]] = AS_IN_REDIS,
+) -> RunningNodes:
+    """Start nodes that have not met each other. With `base=()` they have the true defaults. Stop them with `local.destroy()`."""
     ports = [free_port() for _ in range(count)]
-    local = prepare(directory, ports, "127.0.0.1", settings, NodeCommand())
+    local = prepare(directory, ports, "127.0.0.1", [*base, *settings], NodeCommand())
     try:
         local.start(local.nodes, Access())
     except BaseException:

@@ -50,7 +50,7 @@ class Node:
         Node.made += 1
         if Node.made % NODES_BETWEEN_COLLECTIONS == 0:
             gc.collect()
-        config = Config(**{"slowlog_log_slower_than": "-1", **directives})
+        config = Config(**{"slowlog_log_slower_than": "-1", "cluster_durability": "async", **directives})
         config.modules = dict.fromkeys(modules)
         self.server = create_server(config)
         self.pollers.append(self.server.reactor._poller)

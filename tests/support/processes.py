@@ -126,6 +126,11 @@ def list_arguments(options: dict[str, str]) -> list[str]:
     return arguments
 
 
+def as_in_redis(options: dict[str, str]) -> dict[str, str]:
+    """Return the directives with which one of our nodes forms an async cluster, unless they name a mode."""
+    return {"cluster_durability": "async", **options} if "cluster_enabled" in options else options
+
+
 class ServerHandle:
     """The queries that real and simulated servers share."""
 
@@ -288,7 +293,8 @@ class Processes:
 
     def node(self, **options: str) -> ServerProcess:
         """Start one of our nodes with the given directives."""
-        return self._start("node", [] if self.forks_nodes else [sys.executable, "-m", "pyredis_cluster.node"], options)
+        command = [] if self.forks_nodes else [sys.executable, "-m", "pyredis_cluster.node"]
+        return self._start("node", command, as_in_redis(options))
 
     def redis(self, **options: str) -> ServerProcess:
         """Start the system's redis-server with the given directives."""

@@ -13,7 +13,7 @@ from pyredis_cluster.client.protocol.errors import TransportError
 from tests.simulator.nodes.machine.disk import Directory, File
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 
-from .processes import ServerHandle, list_arguments, wait_until
+from .processes import ServerHandle, as_in_redis, list_arguments, wait_until
 from .simulated import Test, simulated
 
 
@@ -36,7 +36,7 @@ class SimulatedProcesses:
         world.network.buffer_bytes, world.network.reports_refusals = 1 << 16, True  # As on loopback.
 
     def node(self, **options: str) -> SimulatedServer:
-        node = Node(self.world, f"n{len(self.world.nodes)}", *list_arguments(options))
+        node = Node(self.world, f"n{len(self.world.nodes)}", *list_arguments(as_in_redis(options)))
         node.is_supervised = False
         node.install()
         server = SimulatedServer(self.world, node)

@@ -27,6 +27,7 @@ from ...chaos.outage import (
 )
 from ...local.launcher import LaunchedCluster
 from ..options import FiniteRange, Operator, with_local_login
+from .create import show_guarantee
 
 _SEED_MAX = 1_000_000
 _PROBLEMS_SHOWN_MAX = 5
@@ -85,8 +86,7 @@ def chaos(
     Outages are measured by writing directly to each node of the shard every 2 ms, and through the bundled client.
 
     Exits with 1 if the cluster does not recover, fails over without a cause, has a key on two primaries or loses an
-    acknowledged write. A primary failure may lose writes that had not reached its replica, as in Redis, unless the
-    cluster was created with `--durability sync`.
+    acknowledged write. Only in async mode may a primary failure lose the writes that had not reached its replica.
     """
     context = click.get_current_context()
     has_duration = context.get_parameter_source("duration_s") is ParameterSource.COMMANDLINE
@@ -102,6 +102,8 @@ def chaos(
     seed = random.randrange(_SEED_MAX) if seed is None else seed
     console = Console(quiet=True) if as_json else operator.console
     console.print(f"chaos with seed {seed}, {rate_per_s:g} writes/s")
+    with arena.read() as topology:
+        show_guarantee(console, [*topology.members.values()])
     deadline_s = time.monotonic() + (60 * calm_minutes if calm_minutes else duration_s)
     outages = []
     for outage in measure_outages(arena, faults, seed, rate_per_s, background):

@@ -14,7 +14,7 @@ from ..._util import interrupts
 from ..._util.terminal import counted
 from ...admin.acl import apply_users, find_password, read_users
 from ...admin.catalog import LOGIN_ENTRIES, encode_allowed, list_revocation_losses, read_status, set_entries
-from ...admin.durability import wait_for_aof
+from ...admin.durability import MODE, wait_for_aof
 from ...admin.evictions import hold_eviction, list_setting_losses
 from ...admin.losses import Risk, require_allowed
 from ...admin.settings import apply_settings, canonical_name, is_node_local, persist_settings, read_settings
@@ -23,8 +23,6 @@ from ...errors import NodeRefused, NodeUnreachable, OperatorError
 from ...local.config_file import make_movable
 from ...local.target import Target
 from ..options import Operator, allow_options, with_target
-
-_MODE = "cluster-durability"
 
 
 @click.group()
@@ -114,9 +112,9 @@ def change_values(
                 if values.keys() & LIMIT_SETTINGS:  # Otherwise CONFIG SET would shrink a server with a raised limit.
                     hold_eviction(topology, [first], allows_eviction=Risk.EVICTION in allowed)
                 _change_standalone(target, first, values)
-            elif [*values] == [_MODE]:
+            elif [*values] == [MODE]:
                 apply_settings(first.connection, values)
-                click.echo(f"{_MODE} set on {first.address}, from where it spreads to all nodes")
+                click.echo(f"{MODE} set on {first.address}, from where it spreads to all nodes")
                 return
             elif name := next(filter(is_node_local, values), None):
                 raise _node_local_error(name)
@@ -181,8 +179,8 @@ def _parse_pairs(words: Sequence[str]) -> dict[str, str]:
         if name == USERS:
             raise click.UsageError("use `acl apply` to change users")
         values[name] = value
-    if _MODE in values and len(values) > 1:
-        raise click.UsageError(f"set '{_MODE}' in a command of its own")
+    if MODE in values and len(values) > 1:
+        raise click.UsageError(f"set '{MODE}' in a command of its own")
     return values
 
 

@@ -11,6 +11,7 @@ from click.core import ParameterSource
 from pyredis_cluster.node.config.config import Config
 from pyredis_cluster.node.config.kinds import ConfigError, quote_argument
 from pyredis_cluster.node.config.table import SECRET_LINES, is_of_module
+from rich.console import Console
 
 from ..._util import interrupts
 from ..._util.invocation import format_command
@@ -21,13 +22,14 @@ from ...admin.durability import DURABILITIES, MIN_REPLICAS, SYNC_SETTINGS, Durab
 from ...admin.plan import Address, ShardLayout, choose_replicas, lacks_spare_voter, plan_layout
 from ...admin.sentinel import SERVICE_NAME, GroupStatus, read_group, wait_for_group
 from ...admin.settings import read_settings
-from ...admin.survival import read_losses
+from ...admin.survival import describe_guarantee
+from ...admin.topology import Member
 from ...apply.create import CreateResult, create_cluster
 from ...diagnostics.render import render_layout
 from ...diagnostics.sentinel import render_group
 from ...errors import LaunchError, OperatorError
 from ...local import registry
-from ...local.config_file import check_setting, module_directive
+from ...local.config_file import check_setting, module_directive, read_mode
 from ...local.directory import DEFAULT_DIRECTORY, directory_arguments
 from ...local.launcher import NODES_MAX, LaunchedCluster, prepare, require_no_cluster
 from ...local.locate import local_clusters
@@ -55,15 +57,6 @@ def _node_address_value(text: str) -> Address:
     return address_value(text)
 
 
-durability_option = click.option(
-    "--durability",
-    type=click.Choice(DURABILITIES),
-    default="async",
-    show_default=True,
-    help="With sync, a write is acknowledged only once all in-sync replicas have it, and the AOF is on.",
-)
-
-
 @click.command(short_help="Create a cluster of new local nodes, or of running nodes.")
 @click.argument("addresses", nargs=-1, type=_node_address_value, metavar="[HOST:PORT]...")
 @click.option(
@@ -74,7 +67,12 @@ durability_option = click.option(
 )
 @click.option("--standalone", is_flag=True, help="Start one ordinary server without cluster mode instead.")
 @click.option("--sentinel", is_flag=True, help="Start a standalone primary, two replicas and three Sentinels instead.")
-@durability_option
+@click.option(
+    "--durability",
+    type=click.Choice(DURABILITIES),
+    show_default="sync, unless the nodes' settings differ",
+    help="With async, as in Redis, a write waits for no replica and no disk, and a failure can lose it.",
+)
 @click.option(
     "--witnesses",
     type=click.IntRange(0, NODES_MAX),
@@ -112,7 +110,7 @@ def create(
     replicas: int | None,
     standalone: bool,
     sentinel: bool,
-    durability: Durability,
+    durability: Durability | None,
     witnesses: int | None,
     port: int | None,
     gateway_port: int | None,
@@ -146,10 +144,11 @@ def create(
         replicas = REPLICAS if replicas is None else replicas
         nodes = 1 + replicas
     replicas, sentinels = choose_replicas(replicas, nodes), SENTINELS if sentinel else 0
-    directives = _list_directives(durability_settings(durability, replicas), settings, access)
+    defaults = {} if standalone or sentinel else _choose_defaults(durability, replicas, settings)
+    directives = _list_directives(defaults, settings, access)
     directives += map(module_directive, modules)
     if witnesses is None:
-        is_sync = ("cluster-durability", "sync") in directives and not (standalone or sentinel)
+        is_sync = read_mode(directives) == "sync" and not (standalone or sentinel)
         witnesses = int(is_sync and lacks_spare_voter(nodes, replicas))
     place = directory or DEFAULT_DIRECTORY
     _check_settings(select_settings([*settings], is_sentinel=False) if standalone or sentinel else settings, modules)
@@ -193,6 +192,15 @@ def _check_combination(given: set[str], access: Access, *, is_joining: bool) -> 
         raise click.UsageError("--wait requires the HOST:PORT addresses of running nodes")
     elif access.tls not in (None, TlsFiles()):
         raise click.UsageError("certificates are generated for new nodes: use --tls without other TLS options")
+
+
+def _choose_defaults(
+    durability: Durability | None, replicas: int, settings: Sequence[tuple[str, str]]
+) -> dict[str, str]:
+    defaults = durability_settings(durability or read_mode(settings), replicas)
+    if durability is None and read_mode(settings) == "sync":
+        del defaults["appendonly"]  # It is the nodes' default, unless `settings` choose their own persistence.
+    return defaults
 
 
 def _list_directives(
@@ -321,44 +329,24 @@ def _report_joined(operator: Operator, created: CreateResult) -> None:
         return
     operator.console.print(render_layout(created.shards))
     _warn_of_no_majority(operator, created, "Add a third node with `cluster-witness yes`.")
-    _explain_sync_mode(operator, created)
-    _explain_losses(operator, created)
+    _explain_guarantee(operator, created)
 
 
-def _explain_losses(operator: Operator, created: CreateResult) -> None:
-    losses = {}
-    if any(shard.replicas for shard in created.shards or ()):
-        is_sync = all(member.is_sync for member in created.members)
-        losses["a replica takes over"] = "none" if is_sync else "those that had not reached it when its primary failed"
-    try:
-        losses |= read_losses(created.members)
-    except OperatorError as error:  # The cluster is complete, even if this user may not run CONFIG GET.
-        operator.console.print(f"\ncannot tell what the nodes keep on disk: {error}", style="yellow")
-        return
-    operator.console.print("\nAcknowledged writes that can be lost when")
-    for event, loss in losses.items():
-        operator.console.print(f"  {event + ':':<23}{loss}", highlight=False)
-
-
-def _explain_sync_mode(operator: Operator, created: CreateResult) -> None:
-    assert created.shards is not None
-    if not any(member.is_sync for member in created.members):
-        return
-    minimum = max(member.min_sync_replicas for member in created.members)
-    if minimum:
-        consequence = f"A shard with fewer than {counted(minimum, 'replica')} in sync rejects writes with NOREPLICAS."
-    elif all(shard.replicas for shard in created.shards):
-        consequence = (
-            "While a shard has no replica in sync, its primary accepts writes alone. "
-            "If the primary then fails too, the shard waits for it to return, and has only what it had saved."
+def _explain_guarantee(operator: Operator, created: CreateResult) -> None:
+    show_guarantee(operator.console, created.members)
+    if minimum := max((member.min_sync_replicas for member in created.members if member.is_sync), default=0):
+        operator.console.print(
+            f"{MIN_REPLICAS} is {minimum}: a shard with fewer replicas in sync rejects writes with NOREPLICAS.",
+            highlight=False,
         )
-    else:
-        consequence = "A shard without replicas has one copy of each write."
-    operator.console.print(
-        "\nReplication is synchronous: a write is acknowledged once all in-sync replicas have it.\n"
-        f"{MIN_REPLICAS} is {minimum}. {consequence}",
-        highlight=False,
-    )
+
+
+def show_guarantee(console: Console, members: Sequence[Member]) -> None:
+    """Print the promise of the default settings, or what these nodes can lose."""
+    try:
+        console.print(f"\n{describe_guarantee(members)}", highlight=False, soft_wrap=True)
+    except OperatorError as error:  # The cluster works, even if this user may not run CONFIG GET.
+        console.print(f"\ncannot tell what the nodes keep on disk: {error}", style="yellow")
 
 
 def _warn_of_no_majority(operator: Operator, created: CreateResult, remedy: str) -> None:
@@ -392,8 +380,7 @@ def _report_local(operator: Operator, cluster: LaunchedCluster, created: CreateR
     console = operator.console
     console.print(render_layout(created.shards))
     _warn_of_no_majority(operator, created, "Create the cluster with `--witnesses 1` to get a voter without data.")
-    _explain_sync_mode(operator, created)
-    _explain_losses(operator, created)
+    _explain_guarantee(operator, created)
     shown = DEFAULT_DIRECTORY if cluster.directory == DEFAULT_DIRECTORY.absolute() else cluster.directory
     count = len(cluster.nodes)
     console.print(f"\nStarted {counted(count, 'node')}, with data and logs in {shown}.")

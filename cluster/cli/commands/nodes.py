@@ -114,7 +114,7 @@ def _join(operator: Operator, target: Target, topology: Topology, new: Endpoint,
 def _invite(operator: Operator, access: Access, topology: Topology, address: Address, primary: Member | None) -> Member:
     with AdminConnection(address, access) as connection, operator.console.status("joining"):
         member = add_node(topology, connection, primary)
-        if names := ", ".join(find_missing_settings(topology, connection)):
+        if not member.myself.is_witness and (names := ", ".join(find_missing_settings(topology, connection))):
             operator.console.print(
                 f"{address} differs from most nodes in {names}. Use `config set` to give all the same.", style="yellow"
             )

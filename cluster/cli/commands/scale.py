@@ -85,14 +85,16 @@ def _propose(operator: Operator, target: Target, shards: int, port: int | None) 
             return None
         plan = plan_scale(target.require_local(), topology, shards, port)
     if plan.joining:
-        operator.console.print(f"  start nodes on {', '.join(map(str, plan.joining))}")
+        operator.console.print(
+            f"  start {'a witness' if plan.leaving else 'nodes'} on {', '.join(map(str, plan.joining))}"
+        )
     elif port is not None:
         raise click.UsageError("--port is for new nodes, and this starts none")
     else:
         show_plan(operator, Runner(_to_spec(target, plan), target.access, print).preview(AGREEMENT_TIMEOUT_S))
     if plan.leaving:
         operator.console.print(f"  remove the nodes on {', '.join(map(str, plan.leaving))}")
-        if len(plan.staying) == 2:
+        if len(plan.staying) + len(plan.joining) == 2:
             operator.console.print("  two nodes have no majority if one of them fails", style="yellow")
     return plan
 
@@ -110,7 +112,7 @@ def _carry_out(
         if stopped := [node for node in local.nodes if node.port in plan.joining and not node.alive]:
             local.start(stopped, target.access)
         for port in sorted({*plan.joining} - {node.port for node in local.nodes}):
-            target.start_new_node(topology, port)
+            target.start_new_node(topology, port, witness=bool(plan.leaving))
     # The directory is not locked meanwhile, so that a dead node can be started.
     runner = Runner(spec, target.access, operator.console.print, allowed=allowed)
     require_allowed(runner.preview(READY_TIMEOUT_S).losses, allowed)

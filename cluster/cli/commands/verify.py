@@ -13,7 +13,7 @@ from pyredis_cluster.node.host.platform import IS_LINUX
 from rich.console import Console
 
 from ..._util.terminal import counted
-from ...admin.durability import Durability
+from ...admin.durability import DURABILITIES, Durability
 from ...chaos.checks import check_history
 from ...chaos.faults import FAULTS, Fault, Impact
 from ...chaos.firewall import Firewall
@@ -25,7 +25,7 @@ from ...chaos.workloads import WORKLOAD_NAMES, LargeKey
 from ...errors import OperatorError
 from ...local.sentinel import REPLICAS
 from ..options import FiniteRange, Operator
-from .create import durability_option, setting_value
+from .create import setting_value
 
 DEFAULT_OUTPUT = Path("verify-results")
 _DEFAULTS = VerifyOptions()
@@ -38,7 +38,7 @@ _GROUP_FAULT_LIST = f"Faults with --sentinel: {', '.join(GROUP_FAULTS)}."
 _CLUSTER_ONLY = {"shards", "durability", "firewall", "large_key_size"}
 
 
-def _number_option(flag: str, name: str, kind: Any, text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
+def _default_option(flag: str, name: str, kind: Any, text: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
     return click.option(flag, name, type=kind, default=getattr(_DEFAULTS, name), show_default=True, help=text)
 
 
@@ -46,15 +46,15 @@ def _number_option(flag: str, name: str, kind: Any, text: str) -> Callable[[Call
     epilog=f"{_FAULT_LIST}\n\n{_GROUP_FAULT_LIST}",
     short_help="Check the consistency guarantees on a temporary cluster.",
 )
-@_number_option("--duration", "duration_s", FiniteRange(0), "Start no more faults after this many seconds.")
+@_default_option("--duration", "duration_s", FiniteRange(0), "Start no more faults after this many seconds.")
 @click.option("--faults", "fault_count", type=click.IntRange(1), help="Run until this many faults have been injected.")
 @click.option("--seed", type=int, help="Repeat the fault schedule of an earlier run.")
-@_number_option("--shards", "shards", click.IntRange(3, 32), "Number of primaries.")
-@_number_option("--replicas", "replicas", click.IntRange(1, 4), "Replicas per primary.")
+@_default_option("--shards", "shards", click.IntRange(3, 32), "Number of primaries.")
+@_default_option("--replicas", "replicas", click.IntRange(1, 4), "Replicas per primary.")
 @click.option("--sentinel", is_flag=True, help="Check a primary with two replicas and three Sentinels instead.")
-@durability_option
-@_number_option("--rate", "rate_per_s", FiniteRange(50), "Operations per second.")
-@_number_option("--large-key-size", "large_key_size", click.IntRange(1), "Elements in each large key.")
+@_default_option("--durability", "durability", click.Choice(DURABILITIES), "The cluster's mode.")
+@_default_option("--rate", "rate_per_s", FiniteRange(50), "Operations per second.")
+@_default_option("--large-key-size", "large_key_size", click.IntRange(1), "Elements in each large key.")
 @click.option(
     "--fault",
     "names",
@@ -101,9 +101,9 @@ def verify(
 ) -> None:
     """Check that a temporary cluster keeps its guarantees under overlapping faults.
 
-    Concurrent clients record every operation. Each key must be linearizable, except that an unplanned failover may
-    lose writes that had not been replicated. With `--durability sync` there is no such exception. Primaries, replicas
-    and reloaded AOFs must hold the same data. The exit code is 1 if there is a violation.
+    Concurrent clients record every operation. Each key must be linearizable. With `--durability async` or
+    `--sentinel`, an unplanned failover may lose writes that had not been replicated. Primaries, replicas and reloaded
+    AOFs must hold the same data. The exit code is 1 if there is a violation.
     """
     console, context = operator.console, click.get_current_context()
     given = {name for name in context.params if context.get_parameter_source(name) is ParameterSource.COMMANDLINE}
@@ -132,7 +132,9 @@ def verify(
             node_command=operator.node_command,
             **others,
         )
-        replicas = counted(options.replicas, "synchronous replica" if durability == "sync" else "replica")
+        replicas = counted(
+            options.replicas, "synchronous replica" if durability == "sync" and not sentinel else "replica"
+        )
         layout = (
             f"a primary with {replicas} under Sentinel" if sentinel else f"{options.shards} shards with {replicas} each"
         )

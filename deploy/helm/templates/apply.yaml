@@ -11,7 +11,9 @@ data:
     name = "{{ $name }}.{{ .Release.Namespace }}"
     shards = {{ .Values.shards }}
     replicas = {{ .Values.replicas }}
-    durability = {{ quote .Values.durability }}
+    {{- with .Values.durability }}
+    durability = {{ quote . }}
+    {{- end }}
     nodes = [
       {{- range until $pods }}
       "{{ $name }}-{{ . }}.{{ include "pyredis.nodeDomain" $ }}:6379",

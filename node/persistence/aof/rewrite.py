@@ -290,6 +290,7 @@ class AofRewriter:
         now_ms = self._clock.monotonic_ms
         fields: dict[str, str | int] = {
             "aof_enabled": int(file.is_on or file.is_waiting),
+            "aof_by_default": int(self._config.has_default_aof),
             "aof_rewrite_in_progress": int(self.active),
             "aof_rewrite_scheduled": int(self.scheduled),
             "aof_initial_rewrite_pending": int(file.is_waiting or file.has_missing_file()),

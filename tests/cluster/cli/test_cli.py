@@ -45,7 +45,9 @@ def fail(*args: object) -> str:
 
 
 def create(*options: object, directory: str = ".pyredis-cluster") -> list[int]:
-    """Create a local cluster and return its ports."""
+    """Create a local cluster, in async mode unless the options name one, and return its ports."""
+    if not {"--durability", "--standalone", "--sentinel"}.intersection(options):
+        options = ("--durability", "async", *options)
     succeed("create", "--port", 0, "--dir", directory, *options)
     return [node.port for node in LaunchedCluster.load(Path(directory)).nodes]
 
