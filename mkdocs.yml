@@ -70,6 +70,7 @@ nav:
   - Explanations:
       - guides/topologies.md
       - guides/consistency.md
+      - guides/async-mode.md
       - guides/recovery.md
       - guides/catalog.md
       - guides/memory.md

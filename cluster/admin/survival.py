@@ -1,4 +1,4 @@
-"""What a cluster's persistence settings survive: the Persistence table of docs/guides/async-mode.md."""
+"""What a cluster's persistence settings survive: the Persistence table of docs/guides/consistency.md."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import closing

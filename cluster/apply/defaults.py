@@ -1,4 +1,4 @@
-"""Choose the mode and the settings with which running nodes form a cluster, and reject a shape that does not suit it."""
+"""Choose the settings with which running nodes form a cluster, and reject a shape that does not suit its mode."""
 
 from collections.abc import Sequence
 

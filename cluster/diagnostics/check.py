@@ -88,7 +88,7 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     if not with_repairs or Kind.NOT_JOINED in kinds:  # `fix` does not form a cluster.
         return Findings(found)
     found += _check_catalog([member for member in members if member.has_catalog])
-    if Kind.SYNC_WITHOUT_AOF in kinds and not _is_aof_off_by_choice(members):
+    if Kind.SYNC_WITHOUT_AOF in kinds and _read_entry(members, "appendonly") != "no":
         found.append(Finding(Kind.AOF_OFF_UNCONFIRMED, "the AOF is off in sync mode, but the catalog does not say so"))
     repairs = plan_repairs(topology)
     found += (Finding(Kind.BROKEN_SLOTS, detail) for detail in _describe_repairs(repairs))
@@ -173,6 +173,16 @@ def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator
             yield Finding(Kind.CATALOG_UNREADABLE, f"cannot compare the settings of {member.address}")
         else:
             by_id[member.node_id] = member, result
+    unsynced = [
+        f"{member.address} has `appendfsync {own['appendfsync']}`, so a power cut can lose acknowledged writes"
+        for member, own in by_id.values()
+        if member.is_sync
+        and not member.myself.is_witness
+        and own["appendonly"] == "yes"
+        and own["appendfsync"] != "always"
+    ]
+    if unsynced and _read_entry(members, "appendfsync") in (None, "always"):
+        yield from (Finding(Kind.SYNC_WITHOUT_FSYNC, detail) for detail in unsynced)
     holders = [(member, is_persistent(own)) for member, own in by_id.values() if member.myself.slot_count]
     if any(saves for _, saves in holders):
         for member in (member for member, saves in holders if not saves):
@@ -189,10 +199,10 @@ def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator
                 yield Finding(Kind.SETTINGS_DIFFER, detail + values)
 
 
-def _is_aof_off_by_choice(members: Sequence[Member]) -> bool:
+def _read_entry(members: Sequence[Member], name: str) -> str | None:
     with suppress(OperatorError):
-        return read_catalog(members).get("appendonly") == "no"
-    return False
+        return read_catalog(members).get(name)
+    return None
 
 
 def _compare_modules(members: Sequence[Member]) -> Iterator[Finding]:

@@ -109,7 +109,7 @@ def follow_config(driver: CoreDriver, config: Config, bus_port: int) -> None:
 
 def _follow_mode(driver: CoreDriver, config: Config) -> None:
     """Let `cluster-durability` choose the mode of a new cluster. Once any member has slots, it only shows the mode."""
-    # 1. An async cluster has recorded no mode. 2. A node with the default, sync, joins or restarts. 3. It claims a slot.
+    # 1. An async cluster has recorded no mode. 2. A node with the default joins or restarts. 3. It claims a slot.
     core = driver.core
     own = shown = config.cluster_durability
 

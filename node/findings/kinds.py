@@ -143,6 +143,10 @@ class Kind(Enum):
         "warning", "node", "A node in sync mode has no AOF",
         "Run `config set appendonly yes appendfsync always`.",
     )
+    SYNC_WITHOUT_FSYNC = (
+        "warning", "tools", "A node in sync mode replies before its disk has the write",
+        "Run `config set appendfsync always`, or accept the risk by setting another value with `config set`.",
+    )
     REPLICA_OUT_OF_SYNC = (
         "warning", "node", "A replica is not in the in-sync set",
         "The replica rejoins once it has caught up. If it does not, see its log.",

@@ -31,8 +31,8 @@ class Fault:
 
 
 FAULTS = (
-    Fault("Killed, default settings", signal.SIGKILL, {}),
-    Fault("Frozen, default settings", signal.SIGSTOP, {}),
+    Fault("Killed, default timeout", signal.SIGKILL, {}),
+    Fault("Frozen, default timeout", signal.SIGSTOP, {}),
     Fault("Frozen, `cluster-node-timeout 2000`", signal.SIGSTOP, {"cluster-node-timeout": "2000"}),
     Fault("Frozen, `cluster-node-timeout 500`", signal.SIGSTOP, {"cluster-node-timeout": "500"}),
 )

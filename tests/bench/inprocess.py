@@ -140,6 +140,7 @@ def in_process_node(**directives: str) -> Iterator[InProcessNode]:
     """Yield a cluster-mode node that owns all slots and uses a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="pyredis-profile-") as directory, PortClaims("127.0.0.1") as ports:
         values = {"cluster_enabled": "yes", "port": str(ports.choose(1)[0]), "save": "", "cluster_secret": "in-process"}
+        values["cluster_durability"] = "async"
         values["cluster_config_file"] = os.path.join(directory, "nodes.conf")
         server = DataNode(Config(**values | directives), discover())
         node = InProcessNode(server)

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from pyredis_cluster.admin.connections import AdminConnection
+from pyredis_cluster.admin.durability import durability_settings
 from pyredis_cluster.admin.plan import plan_layout
 from pyredis_cluster.admin.waiting import wait_for
 from pyredis_cluster.apply.create import create_cluster
@@ -56,7 +57,8 @@ def measure_large_cluster(command: NodeCommand, nodes: int = NODES) -> Iterator[
 @contextmanager
 def _prepare(command: NodeCommand, nodes: int) -> Iterator[LaunchedCluster]:
     with tempfile.TemporaryDirectory(prefix="pyredis-bench-") as directory, PortClaims(HOST) as claims:
-        cluster = prepare(Path(directory, "cluster"), claims.choose(nodes), HOST, [], command)
+        as_in_redis = [*durability_settings("async", 1).items()] if command.takes_secret else []
+        cluster = prepare(Path(directory, "cluster"), claims.choose(nodes), HOST, as_in_redis, command)
         try:
             yield cluster
         finally:

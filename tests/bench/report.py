@@ -264,7 +264,7 @@ def render_failover(results: Mapping[str, Samples], default_timeouts_ms: Mapping
     return f"""## Failover
 
 Seconds from a signal to a primary until its replica accepts a write, which is tried every {POLL_S * 1000:.0f} ms.
-Each of {rounds} rounds uses a new, idle cluster of {PRIMARIES} primaries and {PRIMARIES} replicas on one host.
+Each of {rounds} rounds uses a new, idle cluster of {PRIMARIES} primaries and {PRIMARIES} replicas on one host, with asynchronous replication.
 A killed process (SIGKILL) leaves closed ports behind. A frozen one (SIGSTOP) is silent, like a host that has lost power
 or its network. The default `cluster-node-timeout` is {defaults}.
 Times below a second depend on other load. The machine's five-minute load average was {os.getloadavg()[1]:.1f}.
@@ -383,7 +383,7 @@ check that it is still the primary, so its reads can be stale. Latencies are tho
 
 {_table(["", "", "Commands/s", "Of async", "p50, ms", "p99, ms"], rows)}
 
-Seconds from a signal until a write is acknowledged again, with default settings:
+Seconds from a signal until a write is acknowledged again, with default timeouts:
 
 {_table(["", *modes], pause_rows)}
 """

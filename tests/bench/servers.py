@@ -61,11 +61,12 @@ def connect(port: int, access: Access = DEFAULT_USER) -> AdminConnection:
 
 @contextmanager
 def run_server(program: Sequence[str], directives: Mapping[str, str] | None = None) -> Iterator[Server]:
-    """Yield a ready server without persistence. Afterwards, kill it and delete its files."""
+    """Yield a ready server without persistence, in async mode. Afterwards, kill it and delete its files."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyredis-bench-")))
         (port,) = stack.enter_context(PortClaims(HOST)).choose(1)
-        directives = {"port": str(port), "bind": HOST, "save": "", **(directives or {})}
+        mode = {"cluster-durability": "async"} if "pyredis_cluster.node" in program else {}
+        directives = {"port": str(port), "bind": HOST, "save": "", **mode, **(directives or {})}
         arguments = [word for name, value in directives.items() for word in (f"--{name}", value)]
         log_path = directory / "log"
         with log_path.open("w") as log:

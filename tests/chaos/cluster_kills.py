@@ -19,6 +19,7 @@ from pyredis_cluster.local import processes
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from redis.exceptions import RedisError
 
+from tests.support.clusters import AS_IN_REDIS
 from tests.support.processes import free_port, wait_until
 
 NODES = 6
@@ -64,7 +65,7 @@ class Writer:
 def kill_rounds(directory: Path, rounds: int, random: Random, appendfsync: str) -> Iterator[tuple[int, float]]:
     """Return (increments lost, seconds until all shards accept writes) for each round."""
     access = Access()
-    settings = [("appendonly", "yes"), ("appendfsync", appendfsync)]
+    settings = [*AS_IN_REDIS, ("appendonly", "yes"), ("appendfsync", appendfsync)]
     cluster = prepare(directory / "cluster", [free_port() for _ in range(NODES)], "127.0.0.1", settings, NodeCommand())
     try:
         cluster.start(cluster.nodes, access)

@@ -8,6 +8,7 @@ from pyredis_cluster.apply.create import create_cluster
 from pyredis_cluster.chaos.arena import Arena
 from pyredis_cluster.local.launcher import NodeCommand, prepare
 
+from tests.support.clusters import AS_IN_REDIS
 from tests.support.processes import free_port
 
 NODES = 6
@@ -18,7 +19,7 @@ def arena(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> I
     """Yield three primaries with one replica each."""
     directory = tmp_path_factory.mktemp("chaos") / "cluster"
     ports = [free_port() for _ in range(NODES)]
-    cluster = prepare(directory, ports, "127.0.0.1", [], NodeCommand())
+    cluster = prepare(directory, ports, "127.0.0.1", AS_IN_REDIS, NodeCommand())
     access = Access()
     try:
         cluster.start(cluster.nodes, access)

@@ -21,10 +21,11 @@ from pyredis_cluster.local.fork_server import ForkServer
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 from redis import RedisError
 
+from tests.support.clusters import AS_IN_REDIS
 from tests.support.probes import probe
 from tests.support.processes import free_port, wait_until
 
-SETTINGS = [("save", "3600 1 300 100 60 10000"), ("shutdown-on-sigterm", "failover")]
+SETTINGS = [*AS_IN_REDIS, ("save", "3600 1 300 100 60 10000"), ("shutdown-on-sigterm", "failover")]
 """Without the AOF of deploy/, a node that is stopped too early has more to lose."""
 KEYS = ("a", "b", "c")
 """One key in each of three shards."""

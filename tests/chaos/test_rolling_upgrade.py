@@ -76,7 +76,7 @@ def started(
 ) -> Iterator[LaunchedCluster]:
     """Yield a running cluster, and destroy it afterwards."""
     ports = [free_port() for _ in range(shards * (1 + replicas))]
-    directives = {"appendonly": "yes", "enable_debug_command": "local"} | directives
+    directives = {"cluster_durability": "async", "appendonly": "yes", "enable_debug_command": "local"} | directives
     settings = [(name.replace("_", "-"), value) for name, value in directives.items()]
     local = prepare(directory, ports, "127.0.0.1", settings, command, first_gateway_port=free_port())
     try:

@@ -83,7 +83,8 @@ def rewrite_aof(port: int) -> None:
 
 
 def write_cluster(release: Release) -> list[str]:
-    with release.create("cluster", "--nodes", 4, "--replicas", 1), connect(GATEWAY_PORT) as call:
+    mode = ("--durability", "async") if "--durability" in release.run("create", "--help") else ()
+    with release.create("cluster", "--nodes", 4, "--replicas", 1, *mode), connect(GATEWAY_PORT) as call:
         release.run("acl", "apply", "--dir", "cluster", "-", text=USER)
         if "\n  config " in release.run("--help"):
             release.run("config", "set", "--dir", "cluster", *SETTING)

@@ -105,6 +105,8 @@ def test_cluster_starts_whole_and_its_backup_is_restored(copy: Copy, release: st
     check_cluster(cluster, names)
     for node in cluster.nodes:
         check_users_and_settings(node.port)
+        with connect(node.port) as call:
+            assert call("CONFIG GET cluster-durability")[1] == "async" and "durability:async" in call("INFO cluster")
 
     with connect(cluster.nodes[0].gateway_port) as call:
         assert call("FLUSHALL") == call("FUNCTION FLUSH") == "OK"

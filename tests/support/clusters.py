@@ -131,7 +131,7 @@ def start_nodes_in(
     *,
     base: Sequence[tuple[str, str]] = AS_IN_REDIS,
 ) -> RunningNodes:
-    """Start nodes that have not met each other. With `base=()` they have the true defaults. Stop them with `local.destroy()`."""
+    """Start nodes that have not met each other. Stop them with `local.destroy()`. `base=()` gives true defaults."""
     ports = [free_port() for _ in range(count)]
     local = prepare(directory, ports, "127.0.0.1", [*base, *settings], NodeCommand())
     try:

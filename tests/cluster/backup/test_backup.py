@@ -25,6 +25,7 @@ from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand, prepare
 
+from tests.support.clusters import AS_IN_REDIS
 from tests.support.processes import Processes, free_port, wait_for_cluster_ok, wait_until
 
 ACCESS = Access()
@@ -46,7 +47,9 @@ def clusters(
     try:
         for name, count, replicas in (("old", 4, 1), ("new", 4, 0)):
             ports = [free_port() for _ in range(count)]
-            cluster = prepare(directory / name, ports, "127.0.0.1", [("enable-debug-command", "yes")], NodeCommand())
+            cluster = prepare(
+                directory / name, ports, "127.0.0.1", [*AS_IN_REDIS, ("enable-debug-command", "yes")], NodeCommand()
+            )
             made.append(cluster)
             cluster.start(cluster.nodes, ACCESS)
             create_cluster(cluster.addresses, replicas, ACCESS, lambda _: None)

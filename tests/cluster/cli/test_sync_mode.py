@@ -9,6 +9,7 @@ import pytest
 from pyredis_cluster.admin.connections import Access
 from pyredis_cluster.admin.durability import AOF_SETTINGS, allowing_data_loss
 from pyredis_cluster.admin.settings import read_settings
+from pyredis_cluster.admin.survival import PROMISE
 from pyredis_cluster.admin.topology import Topology, read_topology
 from pyredis_cluster.client.sync.client import ClusterClient
 from pyredis_cluster.local import processes
@@ -47,8 +48,8 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Yield the directory of two shards with two replicas each."""
     directory = tmp_path_factory.mktemp("sync") / "cluster"
     with created(directory, "--replicas", 2) as text:
-        assert "min-sync-replicas is 1. A shard with fewer than 1 replica in sync rejects writes" in text
-        assert "all nodes are killed: none all nodes lose power: none" in text
+        assert "min-sync-replicas is 1: a shard with fewer replicas in sync rejects writes" in text
+        assert PROMISE in text
         with read(directory) as topology:
             assert [(each.sync_state, len(each.sync_members)) for each in topology.primaries] == [("leader", 3)] * 2
         yield directory

@@ -24,6 +24,8 @@ from pyredis_cluster.node.native.binding import DISABLED_BY
 from pyredis_cluster.resharding.migrate_keys import finish_slot, migrate, open_slot
 from pyredis_cluster.resharding.slot_keys import each_database
 
+from tests.support.clusters import AS_IN_REDIS
+
 HOST = "127.0.0.1"
 TIMEOUT_S = 30
 ENTRIES = ("primary", "replica", "pyredis-gateway")
@@ -75,7 +77,7 @@ class Standalone:
         claims = PortClaims(HOST)
         stack.callback(claims.close)
         *ports, self.spare_port = claims.choose(self.size + 1)
-        settings = [*SETTINGS.items()]
+        settings = [*AS_IN_REDIS, *SETTINGS.items()]
         self.local = prepare(directory, ports, HOST, settings, NodeCommand(), standalone=self.size == 1, tls=tls)
         stack.callback(self.local.destroy)
         self.access = Access("admin", "admin", TIMEOUT_S * 1000, self.local.tls_files)
