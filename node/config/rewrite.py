@@ -31,7 +31,7 @@ class _ConfigFile:
     def __init__(self, content: bytes, table: dict[str, Directive]) -> None:
         self.lines: list[bytes] = []
         self.positions: dict[str, list[int]] = {}
-        self.signed = False
+        self.signed = self.has_include = False
         for raw in split_lines(content) if content else []:
             line = strip_line(raw)
             if not line or line.startswith(b"#"):
@@ -44,6 +44,7 @@ class _ConfigFile:
         args = split_args(line)
         name = args[0].lower() if args else b""
         if name in _PRESERVED_KEYWORDS:
+            self.has_include |= name == b"include"
             return line
         if name.decode("latin-1") in (_USER, _LOADMODULE):
             self.positions.setdefault(name.decode(), []).append(len(self.lines))
@@ -90,9 +91,12 @@ def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, ever
         if directive.name not in seen:
             seen.add(directive.name)
             value: Any = getattr(config, directive.attribute)
-            # An include may have another value, which would return unless this file overrides it.
-            overrides = directive.name in PERSISTENCE_SETTINGS and config.is_given(directive.name)
-            file.put(directive.name, directive.lines(value), everything or overrides)
+            lines = directive.lines(value)
+            # An include may have chosen other persistence, which would return unless this file overrides it.
+            overrides = file.has_include and directive.name in PERSISTENCE_SETTINGS and config.is_given(directive.name)
+            if overrides and directive.name == "save" and value:
+                lines = [*directive.lines(()), *lines]  # Save points accumulate.
+            file.put(directive.name, lines, everything or overrides)
     file.put(_LOADMODULE, [(f"loadmodule {quote_text(source)}", True) for source in config.modules], everything)
     users = (b" ".join(map(quote_if_needed, line.split(b" "))) for line in users)  # An ACL file has no quoting.
     file.put(_USER, [(line.decode("utf-8", "surrogateescape"), True) for line in users], everything)

@@ -264,7 +264,8 @@ def render_failover(results: Mapping[str, Samples], default_timeouts_ms: Mapping
     return f"""## Failover
 
 Seconds from a signal to a primary until its replica accepts a write, which is tried every {POLL_S * 1000:.0f} ms.
-Each of {rounds} rounds uses a new, idle cluster of {PRIMARIES} primaries and {PRIMARIES} replicas on one host, with asynchronous replication.
+Each of {rounds} rounds uses a new, idle cluster of {PRIMARIES} primaries and {PRIMARIES} replicas on one host.
+Replication is asynchronous in all of them.
 A killed process (SIGKILL) leaves closed ports behind. A frozen one (SIGSTOP) is silent, like a host that has lost power
 or its network. The default `cluster-node-timeout` is {defaults}.
 Times below a second depend on other load. The machine's five-minute load average was {os.getloadavg()[1]:.1f}.

@@ -31,7 +31,13 @@ class ClusterNode:
     def __init__(self, directory: Path, **values: str) -> None:
         path = str(directory / "nodes.conf")
         self.server = create_server(
-            Config(cluster_enabled="yes", port=str(free_port()), cluster_config_file=path, **values)
+            Config(
+                cluster_enabled="yes",
+                cluster_durability="async",
+                port=str(free_port()),
+                cluster_config_file=path,
+                **values,
+            )
         )
         self.cluster = self.server.cluster
         self.core = self.cluster.core
