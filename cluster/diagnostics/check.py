@@ -176,10 +176,8 @@ def _compare_settings(members: Sequence[Member], reported: set[str]) -> Iterator
     unsynced = [
         f"{member.address} has `appendfsync {own['appendfsync']}`, so a power cut can lose acknowledged writes"
         for member, own in by_id.values()
-        if member.is_sync
-        and not member.myself.is_witness
-        and own["appendonly"] == "yes"
-        and own["appendfsync"] != "always"
+        if member.is_sync and not member.myself.is_witness
+        if own["appendonly"] == "yes" and own["appendfsync"] != "always"
     ]
     if unsynced and _read_entry(members, "appendfsync") in (None, "always"):
         yield from (Finding(Kind.SYNC_WITHOUT_FSYNC, detail) for detail in unsynced)

@@ -93,6 +93,8 @@ class Config:
         self._save_given = False
         self._source_lines: dict[str, tuple[int, bytes]] = {}
         """The number and text of the line that last set each directive."""
+        self.included: set[str] = set()
+        """The directives that an included file has set."""
         self._warned: set[str] = set()
         """The ignored directives that have already been logged."""
         for directive in self.table.values():
@@ -181,14 +183,10 @@ class Config:
         directive that they name.
         """
         has_data = not (self.is_sentinel or self.gateway_nodes or self.cluster_witness)
-        if has_data and not self.is_given("save") and not self.is_given("appendonly"):
+        if has_data and self._source_lines.keys().isdisjoint(("save", "appendonly")):
             self.has_default_aof = self.appendonly = True
-            if not self.is_given("appendfsync"):
+            if "appendfsync" not in self._source_lines:
                 self.appendfsync = "always"
-
-    def is_given(self, name: str) -> bool:
-        """Return whether the config file, one of its includes or an argument has set a directive."""
-        return name in self._source_lines
 
     def _apply_lines(self, lines: Sequence[bytes], depth: int) -> None:
         for number, raw in enumerate(lines, 1):
@@ -205,6 +203,8 @@ class Config:
                 raise file_error(str(error), number, line) from None
             if name in self.table:
                 self._source_lines[self.table[name].name] = (number, line)
+                if depth:
+                    self.included.add(self.table[name].name)
 
     def _apply_line(self, line: bytes, number: int, depth: int) -> None:
         split = split_args(line)

@@ -31,7 +31,7 @@ class _ConfigFile:
     def __init__(self, content: bytes, table: dict[str, Directive]) -> None:
         self.lines: list[bytes] = []
         self.positions: dict[str, list[int]] = {}
-        self.signed = self.has_include = False
+        self.signed = False
         for raw in split_lines(content) if content else []:
             line = strip_line(raw)
             if not line or line.startswith(b"#"):
@@ -44,7 +44,6 @@ class _ConfigFile:
         args = split_args(line)
         name = args[0].lower() if args else b""
         if name in _PRESERVED_KEYWORDS:
-            self.has_include |= name == b"include"
             return line
         if name.decode("latin-1") in (_USER, _LOADMODULE):
             self.positions.setdefault(name.decode(), []).append(len(self.lines))
@@ -92,8 +91,8 @@ def rewrite(config: Config, path: PurePath, users: Iterable[bytes] = (), *, ever
             seen.add(directive.name)
             value: Any = getattr(config, directive.attribute)
             lines = directive.lines(value)
-            # An include may have chosen other persistence, which would return unless this file overrides it.
-            overrides = file.has_include and directive.name in PERSISTENCE_SETTINGS and config.is_given(directive.name)
+            # An include's persistence would return unless this file overrides it.
+            overrides = directive.name in PERSISTENCE_SETTINGS and directive.name in config.included
             if overrides and directive.name == "save" and value:
                 lines = [*directive.lines(()), *lines]  # Save points accumulate.
             file.put(directive.name, lines, everything or overrides)

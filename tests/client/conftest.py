@@ -48,12 +48,13 @@ class TestCluster:
         arguments = [
             *("--port", str(port), "--bind", "127.0.0.1", "--dir", str(home)),
             *("--cluster-enabled", "yes", "--cluster-node-timeout", str(NODE_TIMEOUT_MS)),
+            *(("--cluster-durability", "async") if self.server == OUR_SERVER else ()),
             *("--save", "", "--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes"),
             # CLUSTER SLOTS leaves replicas out until their first replicated byte, such as a ping.
             *("--repl-ping-replica-period", "1"),
         ]
         if self.server == OUR_SERVER:
-            self.processes[port] = ForkedNode([*arguments, "--cluster-durability", "async"], home / "log")
+            self.processes[port] = ForkedNode(arguments, home / "log")
         else:
             with open(home / "log", "ab") as log:
                 self.processes[port] = subprocess.Popen([self.server, *arguments], stdout=log, stderr=log)

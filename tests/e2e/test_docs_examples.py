@@ -128,7 +128,7 @@ def localize(command: str, folder: Folder, http_port: int, cleanup: ExitStack) -
     """Replace a command's hosts, ports and placeholders, and give any cluster that it creates a place of its own."""
     other = folder.path / "other"
     if SIX_HOSTS in command:
-        nodes = start_nodes_in(other, [])
+        nodes = start_nodes_in(other, [], base=())
         cleanup.callback(nodes.local.destroy)
         return command.replace(SIX_HOSTS, " ".join(nodes.addresses()))
     if command.startswith(CREATE):

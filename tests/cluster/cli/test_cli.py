@@ -25,6 +25,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster, NodeCommand
 from tests.support.processes import free_port, free_ports, wait_until
 
 KEY_COUNT = 2_000
+ASYNC = "--durability", "async"
 
 
 def run(*args: object, command: NodeCommand | None = None, answer: str | None = None) -> Result:
@@ -47,7 +48,7 @@ def fail(*args: object) -> str:
 def create(*options: object, directory: str = ".pyredis-cluster") -> list[int]:
     """Create a local cluster, in async mode unless the options name one, and return its ports."""
     if not {"--durability", "--standalone", "--sentinel"}.intersection(options):
-        options = ("--durability", "async", *options)
+        options = (*ASYNC, *options)
     succeed("create", "--port", 0, "--dir", directory, *options)
     return [node.port for node in LaunchedCluster.load(Path(directory)).nodes]
 
@@ -162,7 +163,7 @@ def test_other_names_lead_to_open(alias: str) -> None:
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory, starts_processes: None) -> Iterator[Path]:
     directory = tmp_path_factory.mktemp("cli") / "cluster"
-    result = run("create", "--port", free_ports(6), "--dir", directory, "--set", "save=")
+    result = run("create", "--port", free_ports(6), "--dir", directory, "--set", "save=", *ASYNC)
     assert result.exit_code == 0, result.output
     assert "Started 6 nodes" in result.output
     assert "all nodes are killed:  all, unless you have saved a snapshot" in result.output
@@ -348,6 +349,8 @@ def test_fix_repairs_open_slots_stray_keys_and_uncovered_slots(directory: Path) 
         owned = topology.owned[giver.node_id]
         loaded = next(slot for slot in (key_slot(b"key:%d" % number) for number in range(KEY_COUNT)) if slot in owned)
         # The state that redis-cli leaves if it is killed in the middle of a slot.
+        for node in (giver, taker):
+            node.connection.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
         taker.connection.call("CLUSTER", "SETSLOT", loaded, "IMPORTING", giver.node_id)
         giver.connection.call("CLUSTER", "SETSLOT", loaded, "MIGRATING", taker.node_id)
         half_open = next(slot for slot in owned if slot != loaded)

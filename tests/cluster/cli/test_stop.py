@@ -25,7 +25,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import START_TIMEOUT_S, free_port, wait_until
 
-from .test_cli import run, succeed
+from .test_cli import ASYNC, run, succeed
 from .test_program import PROGRAM
 
 pytestmark = pytest.mark.system
@@ -297,7 +297,7 @@ def test_stopping_a_node_with_unsaved_changes_but_no_keys_needs_a_flag(tmp_path:
 
 def test_replica_of_a_hanging_primary_may_be_the_last_copy(tmp_path: Path) -> None:
     where = ("--dir", tmp_path / "cluster")
-    succeed("create", "--nodes", 2, "--replicas", 1, "--set", "save=", "--port", 0, *where)
+    succeed("create", "--nodes", 2, "--replicas", 1, "--set", "save=", *ASYNC, "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     try:
         primary, replica = (node.port for node in cluster.nodes)
@@ -350,7 +350,7 @@ def test_remedy_for_an_unsaved_copy_keeps_the_keys(tmp_path: Path, layout: tuple
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path, is_frozen: bool) -> None:
     where = ("--dir", tmp_path / "cluster")
-    settings = ("--set", "save=", "--set", "cluster-node-timeout=1000")
+    settings = (*ASYNC, "--set", "save=", "--set", "cluster-node-timeout=1000")
     succeed("create", "--nodes", 2, "--witnesses", 1, *settings, "--port", 0, *where)
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     primary, replica, _ = cluster.nodes
@@ -375,7 +375,9 @@ def test_superseded_copy_of_an_unsaved_shard_survives_its_removal(tmp_path: Path
 
 def test_removed_node_that_cannot_save_is_left_running(tmp_path: Path) -> None:
     where = ("--dir", tmp_path / "cluster")
-    succeed("create", "--nodes", 3, "--replicas", 2, "--set", "enable-protected-configs=yes", "--port", 0, *where)
+    succeed(
+        "create", "--nodes", 3, "--replicas", 2, *ASYNC, "--set", "enable-protected-configs=yes", "--port", 0, *where
+    )
     cluster = LaunchedCluster.load(tmp_path / "cluster")
     replica = cluster.nodes[2]
     try:

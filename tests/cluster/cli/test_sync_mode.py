@@ -144,7 +144,7 @@ def test_running_nodes_are_configured_and_keep_it_after_a_restart(tmp_path: Path
         output("call", "--cluster", founders[0], "config", "set", "appendonly", "yes")
         text, again = (output("create", *founders, "--replicas", 2, "--durability", "sync") for _ in range(2))
         assert "min-sync-replicas is 1" in text
-        assert "lose power: none" in text
+        assert PROMISE in text
         assert "nothing was changed" in again
         output("add-node", later, "--replica", "--cluster", founders[0])
         local.stop(local.nodes[2:])

@@ -12,7 +12,7 @@ from pyredis_cluster.local.launcher import LaunchedCluster
 
 from tests.support.processes import free_ports, wait_until
 
-from .test_cli import run, status_of
+from .test_cli import ASYNC, run, status_of
 
 pytestmark = pytest.mark.system
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.system
 def cluster(tmp_path: Path) -> Iterator[LaunchedCluster]:
     directory = tmp_path / "cluster"
     result = run(
-        "create", "--nodes", 2, "--witnesses", 1, "--port", free_ports(3), "--dir", directory, "--set", "save="
+        "create", "--nodes", 2, "--witnesses", 1, "--port", free_ports(3), "--dir", directory, "--set", "save=", *ASYNC
     )
     assert result.exit_code == 0, result.output
     yield LaunchedCluster.load(directory)
