@@ -28,7 +28,6 @@ from .test_docs_examples import Folder, split_commands
 KEYS = [f"key:{number}" for number in range(100)]
 DOCUMENTED_TIME = "2026-05-17T09:30:12Z"
 CHECK_ATTEMPTS = 60
-SYNC = "--durability sync"
 NO_REPLICAS = "--nodes 4 --replicas 0"
 
 
@@ -38,7 +37,7 @@ class Outage:
     def __init__(self, options: str) -> None:
         self._folder = Folder(Path.cwd())
         self._flush_time = DOCUMENTED_TIME
-        self.run(f"create --port 7000 --set appendonly=yes --set appendfsync=always {options}")
+        self.run(f"create --port 7000 {options}")
         for member in LaunchedCluster.load(DEFAULT_DIRECTORY).wait_until_ready(Access()):
             with member.connection:
                 wait_for_aof(member.connection)
@@ -132,18 +131,18 @@ FAULTS: dict[str, tuple[str, Callable[[Outage], None]]] = {
     "Start the shard's nodes": ("", run_lines("kill 7003", "kill 7000")),
     "If the primary is gone for good": ("", run_lines("kill 7003", "kill 7000")),
     "If the replica is gone for good": (
-        SYNC,
+        "",
         run_lines("kill --signal STOP 7000 7003", "kill 7000 7003", "start 7000"),
     ),
     "If the whole shard is gone for good": ("", run_lines("kill 7003", "kill 7000")),
     "Bring the nodes back": ("", run_lines("kill 7004 7005", "kill 7000")),
     "If the nodes are gone for good": ("", lambda outage: replace_disks(outage, 7004, 7005, 7000)),
     "The disk is full": ("", fail_a_save),
-    "If another node has a good copy": (SYNC, lambda outage: damage(outage, 7000)),
+    "If another node has a good copy": ("", lambda outage: damage(outage, 7000)),
     "If no good copy is left": ("", lambda outage: damage(outage, 7000, 7003)),
     "A disk was replaced": ("", lambda outage: replace_disks(outage, 7000)),
     "A primary is out of memory": ("", run_lines("call --cluster 7000 config set maxmemory 1")),
-    "A primary has too few replicas": (f"{SYNC} --set min-sync-replicas=1", run_lines("kill 7003")),
+    "A primary has too few replicas": ("--set min-sync-replicas=1", run_lines("kill 7003")),
     "If a local cluster remembers the password": ("", run_lines("config set requirepass forgotten")),
     "Set a new password": ("", run_lines("call catalog set requirepass forgotten")),
     "Add an administrator": ("", lose_named_administrator),
