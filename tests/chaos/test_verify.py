@@ -19,7 +19,7 @@ from pyredis_cluster.cli.commands.main import cli
 
 pytestmark = pytest.mark.system
 
-ONE_EPISODE = VerifyOptions(duration_s=0, seed=1, large_key_size=1_000)
+ONE_EPISODE = VerifyOptions(duration_s=0, seed=1, large_key_size=1_000, durability="async")
 
 
 @pytest.mark.long
@@ -56,7 +56,9 @@ def test_lost_data_diverged_data_and_exceptions_are_found(tmp_path: Path) -> Non
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", [fault.name for fault in ONE_EPISODE.faults])
+@pytest.mark.parametrize(
+    "name", [name for name, fault in FAULTS.items() if not fault.needs_firewall and fault.durability != "sync"]
+)
 def test_fault_keeps_the_contract(name: str, tmp_path: Path) -> None:
     history = run_verify(replace(ONE_EPISODE, faults=[FAULTS[name]]), tmp_path, lambda _: None)
     assert [fault.error for fault in history.select(FaultEvent)] == [""]
