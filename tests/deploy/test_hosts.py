@@ -113,7 +113,6 @@ def test_three_hosts_lose_no_write_when_nodes_are_wiped_and_a_host_is_replaced(
         )
 
     subprocess.run(["bash", "-c", find_in_guide(r"deploy/prepare.sh \S+example.*")], cwd=tmp_path, check=True)
-    file = tmp_path / "deployment/etc/cluster.toml"
     first, _, last = hosts = [network.add_machine(f"{name}.example") for name in "abc"]
     units = {host: install(host, tmp_path) for host in hosts}
     units[last]["pyredis-apply"].kill()  # Two watchers remain, and one of them will be lost with its host.
