@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from pyredis_cluster.gossip.model.member import WITNESS, NodeRecord
-from pyredis_cluster.gossip.model.nodes_conf import _CHECKSUM, _append_checksum, initial_text
+from pyredis_cluster.gossip.model.nodes_conf import initial_text
 from pyredis_cluster.gossip.model.slot_set import range_mask
 from pyredis_cluster.node.cluster.catalog import store
 from pyredis_cluster.node.cluster.catalog.model import SETTING, USERS, Catalog, Change, Holding, Writes
@@ -374,10 +374,7 @@ class LaunchedCluster:
         catalog = Catalog().apply(Change(1 + secrets.randbits(60), "The cluster was created", {}))
         for address, node_id in ids.items():
             path = self.node_directory(address.port) / NODES_FILE_NAME
-            text = initial_text(records.values(), node_id)
-            if read_mode(self.settings) == "sync":
-                text = _append_checksum(text.rpartition(_CHECKSUM)[0] + " durability 1:sync")
-            path.write_text(text)
+            path.write_text(initial_text(records.values(), node_id, is_sync=read_mode(self.settings) == "sync"))
             store.CatalogStore(str(path)).save(Holding(catalog), members=(node_id, *ids.values()))
 
     def lay_out_sentinels(self) -> None:

@@ -166,10 +166,10 @@ def render_optional_vars(
     return text + " hasAof 1" * has_aof
 
 
-def initial_text(records: Iterable[NodeRecord], my_id: str) -> str:
+def initial_text(records: Iterable[NodeRecord], my_id: str, *, is_sync: bool = False) -> str:
     """Return the nodes.conf with which a node starts as a member of a new cluster."""
     lines = [SavedLine(record, record.id == my_id, False, record.slots) for record in records]
-    return _render(lines, "", max(line.record.config_epoch for line in lines), 0, "")
+    return _render(lines, "", max(line.record.config_epoch for line in lines), 0, " durability 1:sync" * is_sync)
 
 
 def _render(lines: list[SavedLine], moves: str, current_epoch: int, last_vote_epoch: int, optional_vars: str) -> str:

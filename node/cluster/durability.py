@@ -96,8 +96,6 @@ class Durability:
     def apply(self) -> None:
         """Hold, reject or allow commands according to the core's state."""
         core = self._core
-        if core.durability.mode_epoch:
-            self._config.cluster_durability = "sync" if self.is_sync else "async"
         was_synchronous = self.context.state.is_synchronous
         self.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason

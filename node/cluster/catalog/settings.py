@@ -86,6 +86,8 @@ class SharedSettings:
         """The values from the config file, which return when the catalog drops a setting. Logins stay, as users do."""
         self._config = config
         self._skipped = {_PASSWORD, *(_CLIENT_LIMITS if config.cluster_ignore_catalog_users else ())}
+        if config.cluster_witness:
+            self._skipped.add("appendonly")
         self._applied: dict[str, Entry | None] = {}
         self.apply(catalog, is_loading=False)
 
@@ -114,7 +116,7 @@ class SharedSettings:
 
     def list_differences(self, catalog: Catalog) -> Iterator[str]:
         for (name,), entry in catalog.select(SETTING).items():
-            if name not in (*self.errors, _PASSWORD) and self._config.get(name) != {name: as_text(entry.value)}:
+            if name not in (*self.errors, *self._skipped) and self._config.get(name) != {name: as_text(entry.value)}:
                 yield f"setting {name}"
 
 
