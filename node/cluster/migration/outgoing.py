@@ -195,8 +195,8 @@ class OutgoingMigration:
             for _ in range(HANDOFF_ATTEMPTS_MAX):
                 await self._catch_up()
                 self._pause_writes()
-                await self._wait_for_held_replies()
                 timeout = self._start_timeout(HANDOFF_TIMEOUT_MS, lambda: "the target did not answer in time")
+                await self._wait_for_held_replies(timeout._replace(explain=lambda: "the last writes did not commit"))
                 if await self._drain(timeout):
                     await self._hand_off(timeout)
                 # Resume writes until the target has saved. That suffices unless more reach a disk here meanwhile.
@@ -309,10 +309,11 @@ class OutgoingMigration:
         cause = core.health.reason or "the voters are slow, or busy with a failover or another handoff"
         return f"no majority approved the handoff in time ({cause}); run `pyredis-cluster check`"
 
-    async def _wait_for_held_replies(self) -> None:
+    async def _wait_for_held_replies(self, timeout: _Timeout) -> None:
         """Let the last writes be answered, because a node that loses its last slot discards its held replies."""
         paused_ms = self._cluster.driver.now_ms()
         while self._cluster.durability.barrier.held_since_ms <= paused_ms:
+            self._check_timeout(timeout)
             await self._reactor.sleep(COMMIT_POLL_MS)
 
     async def _drain(self, timeout: _Timeout) -> bool:
