@@ -4,7 +4,7 @@ Each function validates its arguments before it changes the core, and raises Clu
 applies the effects afterwards, and passes in any facts about the dataset.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from ipaddress import ip_address
 
@@ -14,15 +14,14 @@ from .model.errors import AnswerPending, ClusterError, StaleEpoch
 from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode, NodeRecord, is_valid_host, random_id
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
-from .model.slot_map import drop_moves
-from .model.slot_set import ALL_SLOTS
+from .model.slot_map import beats, drop_moves
+from .model.slot_set import ALL_SLOTS, mask_of
 from .ownership.key_migration import ANY_SLOT
 
 SETSLOT_ON_REPLICA = "SETSLOT only with masters"
 """The tools recognize this error of Redis by its words."""
 
 _NO_EPOCH = "A majority has not granted this node an epoch for the slots, try again later"
-_KEY_MIGRATION_RISK = "MIGRATE is not atomic across a failover, unlike CLUSTER MIGRATESLOTS"
 
 
 def require_node(core: ClusterCore, node_id: str) -> ClusterNode:
@@ -134,10 +133,10 @@ def require_no_imported_keys(core: ClusterCore, node_id: str, now_ms: float) -> 
         return
     if node.failed or node.suspected:
         return
-    count = core.key_migration.count_keys_at(node, ANY_SLOT)
-    if count is None:
+    keys = core.key_migration.count_keys_at(node, ANY_SLOT)
+    if keys is None:
         raise AnswerPending(f"Node {node.id} has not confirmed that it is empty, try again later")
-    if keys := count.keys:
+    if keys:
         raise ClusterError(f"Node {node.id} still holds {keys} keys. Move them with `pyredis-cluster fix`, or stop it")
 
 
@@ -358,7 +357,7 @@ def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float
     is_needed = (core.durability.is_sync or core.removals.entries) and len(core.nodes) > 1
     if not is_needed or not core.myself.is_primary or any(core.slot_map.owners[slot] for slot in slots):
         return False
-    if not may_wait:  # redis-cli claims slots in a transaction, and follows that with BUMPEPOCH.
+    if not may_wait:
         _require_async(core, "Inside MULTI, a claim cannot wait for a majority")
         return False
     _require_data_node(core)
@@ -366,6 +365,16 @@ def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float
     if core.handoff.is_in_progress() or not core.config_epoch.renew_epoch():
         raise AnswerPending(_NO_EPOCH)
     return True
+
+
+def require_strongest_claim(core: ClusterCore, slots: Iterable[int]) -> None:
+    """Check that this primary's epoch would win `slots` from every node that claims any of them."""
+    # 1. `redis-cli --cluster fix` queues DELSLOTS, ADDSLOTS and BUMPEPOCH. 2. Before EXEC, the slot's owner takes a
+    # later epoch. 3. This node would acknowledge writes to the slot, until that epoch took the slot back.
+    mask = mask_of(slots)
+    rivals = (node for node in core.nodes.values() if node is not core.myself and node.record.slots & mask)
+    if not core.myself.is_primary or any(beats(node, core.myself) for node in rivals):
+        raise ClusterError("Another node has taken a later epoch since BUMPEPOCH was queued, try again")
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
@@ -386,7 +395,6 @@ def _unassign(core: ClusterCore, mask: int) -> None:
     if mask & core.myself.record.slots:
         _require_current_role(core)
     drop_moves(core.slot_map.importing, mask)
-    drop_moves(core.key_migration.imported, mask)
     if mask & core.myself.record.slots:
         core.change_self(slots=core.myself.record.slots & ~mask)
     if foreign := mask & ~core.slot_map.unassigned:  # This includes slots that have just fallen to a weaker claimant.
@@ -402,40 +410,91 @@ def flush_slots(core: ClusterCore, *, has_keys: bool, now_ms: float) -> None:
     _unassign(core, core.myself.owned)
 
 
-def set_slot_migrating(core: ClusterCore, slot: int, node_id: str) -> None:
-    """Mark a slot as migrating to a node (CLUSTER SETSLOT MIGRATING)."""
+def mark_arriving(core: ClusterCore, slot: int, node_id: str) -> None:
+    """Record that a node is about to move a whole slot here (CLUSTER SETSLOT IMPORTING). This changes no routing."""
     require_primary(core)
-    if core.slot_map.owners[slot] is not core.myself:
-        raise ClusterError(f"I'm not the owner of hash slot {slot}")
-    _require_async(core, _KEY_MIGRATION_RISK)
+    if slot not in core.slot_map.arriving:  # Otherwise this is a repeat, which may come after the move.
+        _require_not_owner(core, slot)
+    core.slot_map.arriving[slot] = _move_partner(core, node_id)
+    core.slot_map.leaving.pop(slot, None)
+
+
+def check_leaving(core: ClusterCore, slot: int, node_id: str) -> ClusterNode:
+    """Return the node to which CLUSTER SETSLOT MIGRATING may move a whole slot, or is moving it, or has moved it."""
+    require_primary(core)
+    if slot not in core.slot_map.leaving:
+        _require_owner(core, slot)
+    return _find_target(core, slot, node_id, core.slot_map.leaving)
+
+
+def set_slot_migrating(core: ClusterCore, slot: int, node_id: str) -> None:
+    """Let MIGRATE move a slot to a node key by key (CLUSTER SETSLOT MIGRATING)."""
+    require_primary(core)
+    _require_owner(core, slot)
     _require_current_role(core)
-    target = _move_partner(core, node_id)
-    earlier = core.slot_map.migrating.get(slot, target)
-    if earlier.record.shard_id != target.record.shard_id:  # Clients would miss the keys that are there already.
-        raise ClusterError(f"Hash slot {slot} is already migrating to {earlier.id}. Run `pyredis-cluster fix` first")
-    core.slot_map.migrating[slot] = target
-    _on_move_changed(core, slot)
+    core.slot_map.migrating[slot] = _find_target(core, slot, node_id, core.slot_map.migrating)
+    _on_move_changed(core)
 
 
 def set_slot_importing(core: ClusterCore, slot: int, node_id: str) -> None:
-    """Mark a slot as importing from a node (CLUSTER SETSLOT IMPORTING)."""
+    """Serve the keys of a slot that arrives key by key to clients that send ASKING (CLUSTER SETSLOT IMPORTING)."""
     require_primary(core)
+    _require_not_owner(core, slot)
+    _require_current_role(core)
+    core.slot_map.importing[slot] = _move_partner(core, node_id)
+    core.slot_map.leaving.pop(slot, None)
+    _on_move_changed(core)
+
+
+def require_may_open_stray_keys(core: ClusterCore) -> None:
+    """Reject opening a slot for the sake of keys that no migration accounts for, if that could lose writes."""
+    _require_async(core, "This node has stray keys in the slot, and MIGRATE is not atomic across a failover")
+
+
+def _require_owner(core: ClusterCore, slot: int) -> None:
+    if core.slot_map.owners[slot] is not core.myself:
+        raise ClusterError(f"I'm not the owner of hash slot {slot}")
+
+
+def _require_not_owner(core: ClusterCore, slot: int) -> None:
     if core.slot_map.owners[slot] is core.myself:
         raise ClusterError(f"I'm already the owner of hash slot {slot}")
-    _require_async(core, _KEY_MIGRATION_RISK)
-    _require_current_role(core)
-    source = _move_partner(core, node_id)
-    require_voters_for_import(core)  # Otherwise the keys would move, and the slot would then stay open.
-    core.slot_map.importing[slot] = source
-    _on_move_changed(core, slot)
 
 
-def set_slot_stable(core: ClusterCore, slot: int) -> None:
-    """Clear a slot's migrating or importing state (CLUSTER SETSLOT STABLE)."""
+def _find_target(core: ClusterCore, slot: int, node_id: str, targets: Mapping[int, ClusterNode]) -> ClusterNode:
+    target = _move_partner(core, node_id)
+    earlier = targets.get(slot, target)
+    if earlier.record.shard_id != target.record.shard_id:
+        raise ClusterError(f"Hash slot {slot} is already migrating to {earlier.id}. Run `pyredis-cluster fix` first")
+    return target
+
+
+def set_slot_stable(core: ClusterCore, slot: int, now_ms: float) -> None:
+    """Clear all marks of a slot (CLUSTER SETSLOT STABLE)."""
+    core.advance(now_ms)
     require_primary(core)
     core.slot_map.importing.pop(slot, None)
     core.slot_map.migrating.pop(slot, None)
-    _on_move_changed(core, slot)
+    _on_move_changed(core)
+    _end_whole_move(core, slot)
+
+
+def _end_whole_move(core: ClusterCore, slot: int) -> None:
+    core.slot_map.arriving.pop(slot, None)
+    if core.slot_map.leaving.pop(slot, None) is not None:
+        core.roles.follow_if_drained(core.slot_map.owners[slot])
+
+
+def confirm_slot_owner(core: ClusterCore, slot: int, node_id: str, now_ms: float) -> bool:
+    """Handle CLUSTER SETSLOT NODE and return True, if the slot has moved to that node already. This saves nothing."""
+    core.advance(now_ms)
+    slot_map = core.slot_map
+    owner = slot_map.owners[slot]
+    is_open = slot in slot_map.migrating or slot in slot_map.importing
+    if is_open or owner is None or owner.id != node_id or not owner.record.slots >> slot & 1:
+        return False
+    _end_whole_move(core, slot)
+    return True
 
 
 def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> None:
@@ -451,16 +510,14 @@ def require_all_keys_imported(core: ClusterCore, slot: int, now_ms: float) -> No
         may_have_keys = node is not core.myself and (claimed | node.owned) >> slot & 1
         if not may_have_keys or node.failed:
             continue
-        count = core.key_migration.count_keys_at(node, slot)
-        if count is None:
+        keys = core.key_migration.count_keys_at(node, slot)
+        if keys is None:
             # This check is repeated while the claim waits for its vote.
             raise AnswerPending(
                 f"Node {node.id} has not confirmed that hash slot {slot} is empty, or a majority has not granted an "
                 "epoch for it, try again later"
             )
-        if count.is_moving_elsewhere:
-            raise ClusterError(f"Can't take hashslot {slot} while node {node.id} is migrating it to another node")
-        if keys := count.keys:
+        if keys:
             raise ClusterError(
                 f"Can't take hashslot {slot} while node {node.id} still holds {keys} keys for it. Migrate the keys of "
                 "all databases, for example with `pyredis-cluster fix`"
@@ -491,7 +548,8 @@ def set_slot_node(
     if node is core.myself:
         _take_slot(core, slot, keys=keys, may_wait=may_wait)
         return
-    core.key_migration.imported.pop(slot, None)
+    if owner is core.myself and slot not in core.slot_map.migrating:
+        _require_async(core, "CLUSTER SETSLOT MIGRATING has not moved this slot")
     core.slot_map.hint(1 << slot, node, now_ms)
     core.outbox.emit(SlotMapChanged())
     if owner is core.myself:
@@ -500,36 +558,27 @@ def set_slot_node(
         core.outbox.persist()
         core.leadership.on_slots_lost(1 << slot)
         core.roles.on_slots_changed(0, node)
+    _end_whole_move(core, slot)
 
 
 def _take_slot(core: ClusterCore, slot: int, *, keys: int, may_wait: bool) -> None:
     slot_map = core.slot_map
     is_import = slot in slot_map.importing or slot_map.owners[slot] not in (None, core.myself)
     if is_import:
-        _require_async(core, "Another node may have keys of this slot")
+        if slot not in slot_map.importing:
+            _require_async(core, "CLUSTER SETSLOT MIGRATING has not moved this slot")
         _require_no_handoff_or_election(core)
     has_new_epoch = outrank_unseen_claims(core, [slot], core.now_ms, may_wait=may_wait)
     # Under the same epoch, a replica without the slot's keys could be elected, and would erase their only copy.
     if is_import and not has_new_epoch and (keys or not core.config_epoch.is_highest()):
         _take_claim_epoch(core, 1 << slot)
-    if slot in slot_map.importing:
-        core.key_migration.imported[slot] = slot_map.importing.pop(slot)
+    slot_map.importing.pop(slot, None)
+    slot_map.arriving.pop(slot, None)
     if not keys or not slot_map.owned[slot]:
         slot_map.migrating.pop(slot, None)
     slot_map.assign(1 << slot, core.myself)
     core.change_self(slots=core.myself.record.slots | 1 << slot)
     core.outbox.emit(SlotMapChanged())  # `change_self` saw no change, because the slot was already assigned.
-
-
-def require_voters_for_import(core: ClusterCore) -> None:
-    """Raise AnswerPending if this primary needs a vote to take a slot, and too many voters seem to be down."""
-    voters = core.view.voters()
-    down = [node.id for node in voters if node.failed or node.suspected]
-    if core.view.has_other_copies() and down and len(voters) - len(down) < core.view.majority():
-        raise AnswerPending(
-            f"A master with replicas needs a majority to take a slot, but {len(down)} of the {len(voters)} voters "
-            f"are down. Start or remove them first, such as {down[0]}"
-        )
 
 
 def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:
@@ -541,8 +590,7 @@ def reserve_epoch(core: ClusterCore, node_id: str, now_ms: float) -> int:
     core.advance(now_ms)
     node = require_node(core, node_id)
     may_lack_writes = core.durability.is_sync and not core.leadership.can_commit()
-    is_awaiting_release = core.slot_map.unreleased or node in core.key_migration.imported.values()
-    return 0 if is_awaiting_release or may_lack_writes else core.reservation.request_epoch(node)
+    return 0 if core.slot_map.unreleased or may_lack_writes else core.reservation.request_epoch(node)
 
 
 def claim_slots(core: ClusterCore, slots: int, epoch: int, now_ms: float) -> None:
@@ -592,8 +640,7 @@ def take_back_slots(core: ClusterCore, now_ms: float) -> bool:
     return core.config_epoch.renew_epoch()
 
 
-def _on_move_changed(core: ClusterCore, slot: int) -> None:
-    core.key_migration.imported.pop(slot, None)
+def _on_move_changed(core: ClusterCore) -> None:
     core.outbox.emit(SlotMapChanged())
     core.outbox.persist()  # A node that forgot an IMPORTING slot in a crash would delete its keys.
 

@@ -123,7 +123,7 @@ class ClusterCore:
         )
         self.reservation = EpochReservation(rng, clock, view, outbox, handoff, voter)
         self.config_epoch = ConfigEpoch(view, records, handoff, self.reservation)
-        self.key_migration = KeyMigration(rng, replication, clock, view, outbox, health, handoff, self.config_epoch)
+        self.key_migration = KeyMigration(rng, replication, clock, view, outbox, health)
 
         self.acceptor = acceptor = Acceptor(view, outbox, registry, voter)
         followers = Followers(config, replication, clock, view, outbox, registry)

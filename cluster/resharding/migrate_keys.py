@@ -1,4 +1,4 @@
-"""Migrate one slot key by key with MIGRATE, as redis-cli does. Used for open slots and for Redis nodes.
+"""Migrate one slot with CLUSTER SETSLOT and MIGRATE, as redis-cli does. Used for open slots and for Redis nodes.
 
 Every step can be repeated after an interruption. A key is deleted only after its copy is acknowledged.
 """
@@ -18,7 +18,8 @@ KEYS_PER_MIGRATE = 100
 MIGRATE_TIMEOUT_MS = 10_000
 CALL_TIMEOUT_MS = 3.0 * MIGRATE_TIMEOUT_MS
 """MIGRATE's timeout applies to each wait for the target, and the source then has to sync its own AOF."""
-SAVE_TIMEOUT_MS = 600_000.0
+JOB_TIMEOUT_MS = 600_000.0
+"""How long one of our nodes may take to move a whole slot, or to save before it takes one."""
 
 KeysMovedCallback = Callable[[int], None]
 
@@ -42,9 +43,12 @@ def move_slot(
 
 
 def open_slot(slot: int, source: Member, target: Member) -> None:
-    """Mark a slot as IMPORTING and MIGRATING. The source then answers ASK for keys that it does not have."""
+    """Mark a slot as IMPORTING and MIGRATING. The source then answers ASK for keys that it does not have.
+
+    Without `cluster-migrate-key-by-key`, one of our nodes has then moved all keys, unless the slot was open already.
+    """
     target.connection.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
-    source.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
+    source.connection.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id, timeout_ms=_find_timeout_ms(source))
 
 
 def finish_slot(
@@ -59,14 +63,12 @@ def finish_slot(
     """Migrate the remaining keys of an open slot and transfer its ownership."""
     move_keys(slot, source, target, on_keys_moved, discard_hidden=discard_hidden)
     # The target goes first. If it died after the others had been updated, the slot would have no owner.
-    _take_slot(slot, target)
+    target.connection.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id, timeout_ms=_find_timeout_ms(target))
     announce_owner([slot], target.node_id, [source, *others])
 
 
-def _take_slot(slot: int, owner: Member) -> None:
-    """Assign a slot on its owner. One of our nodes first saves the slot's keys."""
-    timeout_ms = SAVE_TIMEOUT_MS if owner.is_pyredis else None
-    owner.connection.call("CLUSTER", "SETSLOT", slot, "NODE", owner.node_id, timeout_ms=timeout_ms)
+def _find_timeout_ms(member: Member) -> float | None:
+    return JOB_TIMEOUT_MS if member.is_pyredis else None
 
 
 def announce_owner(slots: Sequence[int], owner_id: str, primaries: Iterable[Member]) -> None:
@@ -91,7 +93,6 @@ def collect_keys(
     """Move a slot's stray keys to its owner. `source` must be importing the slot, or it would redirect MIGRATE."""
     announce_owner([slot], owner.node_id, [source])
     move_keys(slot, source, owner, on_keys_moved, is_stray=True, discard_hidden=discard_hidden)
-    _take_slot(slot, owner)
     source.connection.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 

@@ -65,10 +65,9 @@ class Roles:
         lost = 0 if mine == owned else mine & ~owned & ~self._slot_map.reassigned_slots()
         if lost:
             self._give_up_slots(lost, claimant)
-        self._key_migration.finish_imports()
 
     def _give_up_slots(self, lost: int, claimant: ClusterNode | None) -> None:
-        reopened = self._key_migration.reopen(lost) | self._key_migration.keep_unmoved_keys(lost)
+        reopened = self._key_migration.keep_unmoved_keys(lost)
         # CLUSTER SETSLOT has reported the hinted slots, which this node stopped serving then.
         self._leadership.on_slots_lost(lost & ~self._slot_map.hinted_slots())
         if claimant is not None:
@@ -78,13 +77,19 @@ class Roles:
         if not is_following and lost != reopened:
             self._outbox.emit(SlotsLost(lost & ~reopened))
 
+    def follow_if_drained(self, owner: ClusterNode | None) -> None:
+        """Become a replica of `owner` if CLUSTER SETSLOT has moved this primary's last slot there."""
+        if not self._myself.record.slots:
+            self._follow_claimant(self._myself, owner)
+
     def _follow_claimant(self, old_primary: ClusterNode, claimant: ClusterNode | None) -> bool:
         """Become a replica of the node that took the last slots of `old_primary`, and return whether that happened.
 
         A successor in the same shard is preferred to `claimant`, which may only have imported some of the slots.
         """
         leader = self._view.successor(old_primary)
-        if leader is None and self._config.allow_replica_migration and not self._is_importing():
+        is_free = not self._is_importing() and not self._slot_map.leaving  # A replica would reject SETSLOT NODE.
+        if leader is None and self._config.allow_replica_migration and is_free:
             leader = claimant if claimant is not None and claimant.serves_slots else None
         if leader is None or leader is self._myself:
             return False
@@ -117,13 +122,12 @@ class Roles:
         return True
 
     def tick(self) -> None:
-        """Expire slot hints, advance handoffs and imports, and step down if the shard has another leader."""
+        """Expire slot hints, advance handoffs, and step down if the shard has another leader."""
         if self._slot_map.hints:
             changed = self._slot_map.expire_hints(self._clock.now_ms, self._view.nodes.values())
             if changed:
                 self.on_slots_changed(changed, None)
         self._handoff.advance()
-        self._key_migration.finish_imports()
         self._follow_promotion(self._myself)
 
     def set_primary(self, primary: ClusterNode) -> None:

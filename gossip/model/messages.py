@@ -112,7 +112,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.LEASE_REQUEST: (int, int),  # epoch, the sender's clock in microseconds
     Kind.LEASE_GRANT: (int, int),  # the same
     Kind.KEYS_REQUEST: (int, int),  # slot or 16384 for all, nonce
-    Kind.KEYS_ANSWER: (int, int, int, bool),  # slot, nonce, number of keys, migrating to a third shard
+    Kind.KEYS_ANSWER: (int, int, int),  # slot, nonce, number of keys
     # promised epoch, whether the recipient has that promise, digest of the members, their changes, CatalogStamp
     Kind.CATALOG_VOTE: (int, bool, int, int, int, int, int, int, int),
     Kind.CATALOG_REQUEST: (int, bool, int, int, int, int, int, int, int, int),  # the same, and an epoch or 0

@@ -33,6 +33,7 @@ from .member import (
 from .nodes_conf_migration import upgrade_var
 from .position import parse_position
 from .protocol import PROTOCOL_VERSION, PROTOCOL_VERSION_MIN
+from .slot_map import SlotMap
 from .slots import SLOT_COUNT
 from .sync_set import SyncSet, unpack_sync_set
 from .view import ClusterView
@@ -86,7 +87,8 @@ def describe(view: ClusterView, node: ClusterNode, wall: Callable[[float], int],
     primary = view.nodes.get(node.primary_id) if node.primary_id else None
     epoch = node.config_epoch if primary is None else primary.config_epoch
     prefix = f"{node.id} {address} {flags} {node.primary_id or '-'} {ping_ms} {pong_ms}"
-    return f"{prefix} {epoch} {link}{_ranges_text(node.owned)}{_moves_text(view, node.owned) if is_own else ''}"
+    moves = _moves_text(view.slot_map, node.owned, is_saved=False) if is_own else ""
+    return f"{prefix} {epoch} {link}{_ranges_text(node.owned)}{moves}"
 
 
 def _flags(record: NodeRecord, is_own: bool, state: str, *, no_address: bool) -> str:
@@ -107,10 +109,14 @@ def _ranges_text(slots: int) -> str:
     return "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in slot_set.ranges(slots))
 
 
-def _moves_text(view: ClusterView, owned: int) -> str:
-    """Render the importing slots, and the migrating ones among `owned`, for this node's own line."""
-    migrating = {slot: target for slot, target in view.slot_map.migrating.items() if owned >> slot & 1}
-    importing = view.slot_map.importing
+def _moves_text(slot_map: SlotMap, owned: int, *, is_saved: bool) -> str:
+    """Render the marks of CLUSTER SETSLOT for the line of this node, which owns the slots `owned`."""
+    migrating = {slot: target for slot, target in slot_map.migrating.items() if owned >> slot & 1}
+    importing = slot_map.importing
+    if not is_saved:
+        migrating |= slot_map.leaving
+        # `redis-cli --cluster fix` never closes a slot that its owner shows as importing.
+        importing = importing | {slot: source for slot, source in slot_map.arriving.items() if not owned >> slot & 1}
     return "".join(
         f" [{slot}->-{migrating[slot].id}]" if slot in migrating else f" [{slot}-<-{importing[slot].id}]"
         for slot in sorted({**migrating, **importing})
@@ -126,7 +132,7 @@ def snapshot(view: ClusterView, optional_vars: str) -> Callable[[], str]:
     """Capture the current state, and return a function that renders it as nodes.conf."""
     owned = view.slot_map.owned_without_hints(view.nodes.values())  # A saved hint would be loaded as a claim.
     lines = [_saved_line(view, node, slots) for node, slots in owned.items()]
-    moves = _moves_text(view, owned[view.myself])
+    moves = _moves_text(view.slot_map, owned[view.myself], is_saved=True)
     return partial(_render, lines, moves, view.current_epoch, view.last_vote_epoch, optional_vars)
 
 

@@ -23,8 +23,12 @@ class SlotMap:
     Attributes:
         owners: The owner of each slot, or None.
         owned: 1 for each slot of this node.
-        migrating: The target of each slot marked with CLUSTER SETSLOT MIGRATING, until this node stops claiming it.
-        importing: The source of each slot marked with CLUSTER SETSLOT IMPORTING.
+        leaving: The target of each slot that CLUSTER SETSLOT MIGRATING moves as a whole, until CLUSTER SETSLOT NODE.
+            Once the slot has moved, its redirects are ASK.
+        arriving: The source that CLUSTER SETSLOT IMPORTING has named for such a move. Neither mark protects any data,
+            so neither is saved or replicated.
+        migrating: The target of each slot that moves key by key, until this node stops claiming it.
+        importing: The source of each slot that arrives key by key.
         unreleased: The slots that this node has claimed, but their previous owner may still serve.
     """
 
@@ -32,11 +36,18 @@ class SlotMap:
         self.myself = myself
         self.owners: list[ClusterNode | None] = [None] * SLOT_COUNT
         self.owned = bytearray(SLOT_COUNT)
+        self.leaving: dict[int, ClusterNode] = {}
+        self.arriving: dict[int, ClusterNode] = {}
         self.migrating: dict[int, ClusterNode] = {}
         self.importing: dict[int, ClusterNode] = {}
         self.unassigned = slot_set.ALL_SLOTS
         self.unreleased = 0
         self.hints: dict[int, tuple[ClusterNode | None, float]] = {}
+
+    @property
+    def marks(self) -> tuple[dict[int, ClusterNode], ...]:
+        """All tables that CLUSTER SETSLOT fills."""
+        return self.leaving, self.arriving, self.migrating, self.importing
 
     def restore_moves(
         self, migrating: Mapping[int, str], importing: Mapping[int, str], nodes: Mapping[str, ClusterNode]
@@ -154,7 +165,7 @@ class SlotMap:
 
     def forget(self, node: ClusterNode, nodes: Iterable[ClusterNode]) -> int:
         """Remove a node that is no longer among `nodes`, and return the slots whose owner changed."""
-        for partners in (self.migrating, self.importing):
+        for partners in self.marks:
             for slot in [slot for slot, partner in partners.items() if partner is node]:
                 del partners[slot]
         return self.recompute(node.owned, nodes)

@@ -1,39 +1,27 @@
-"""Keep a migration with CLUSTER SETSLOT and MIGRATE from losing keys at its end, or when either side fails over.
+"""Keep the marks of CLUSTER SETSLOT current, and protect the keys of a slot that moves key by key.
 
-The operator's tool moves the keys, and the target then claims the slot under a new epoch. Whichever side loses the slot
-deletes the keys that it has left, unless it marks the slot as importing. So the target claims it only once the source
-has none, and keeps claiming it until the source has released it.
+Such a move needs `cluster-migrate-key-by-key`, or was begun by an earlier release. The operator's tool moves the keys,
+and the target then claims the slot under a new epoch. Whichever side loses the slot deletes the keys that it has left,
+unless it marks the slot as importing. So the target claims the slot only once the source has no keys.
 """
 
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..detection.cluster_state import Health
-from ..model import slot_set
 from ..model.effects import KeysCounted, SlotMapChanged
 from ..model.interfaces import LocalReplication, OpenSlot, Rng
 from ..model.member import ClusterNode
 from ..model.messages import Kind, Message
-from ..model.slot_map import drop_moves
 from ..model.slots import SLOT_COUNT
 from ..model.view import ClusterView
 from ..state.clock import Clock
 from ..state.outbox import Outbox
-from .config_epoch import ConfigEpoch
-from .slot_handoff import SlotHandoff
 
 ANY_SLOT: Final = SLOT_COUNT
 """Asks for the number of keys in all slots."""
 REPEAT_MS: Final = 50.0
 QUERY_TIMEOUT_MS: Final = 1000.0
-
-
-class KeyCount(NamedTuple):
-    """Another node's answer about a slot, or about all slots."""
-
-    keys: int
-    is_moving_elsewhere: bool
-    """Whether the slot is migrating to a third shard, which may have more of its keys."""
 
 
 @dataclass(slots=True)
@@ -43,38 +31,30 @@ class _Query:
     nonce: int
     expires_at_ms: float
     repeat_at_ms: float
-    answer: KeyCount | None = None
+    answer: int | None = None
 
 
 class KeyMigration:
-    """Maintains `SlotMap.migrating` and `SlotMap.importing`.
-
-    Attributes:
-        imported: The source of each slot that this node has claimed, until the source releases it.
-    """
+    """Maintains `SlotMap.marks`."""
 
     def __init__(
-        self, rng: Rng, replication: LocalReplication, clock: Clock, view: ClusterView, outbox: Outbox, health: Health,
-        handoff: SlotHandoff, config_epoch: ConfigEpoch,
-    ) -> None:  # fmt: skip
+        self, rng: Rng, replication: LocalReplication, clock: Clock, view: ClusterView, outbox: Outbox, health: Health
+    ) -> None:
         self._rng = rng
         self._replication = replication
         self._clock = clock
         self._view = view
         self._outbox = outbox
         self._health = health
-        self._handoff = handoff
-        self._config_epoch = config_epoch
         self._myself = view.myself
         self._slot_map = view.slot_map
-        self.imported: dict[int, ClusterNode] = {}
         self._queries: dict[tuple[ClusterNode, int], _Query] = {}
         self._unresolved: dict[int, OpenSlot] = {}
         """The open slots in the data that do not fit the slot map, which may come from an old nodes.conf."""
 
     # Before the claim
 
-    def count_keys_at(self, owner: ClusterNode, slot: int) -> KeyCount | None:
+    def count_keys_at(self, owner: ClusterNode, slot: int) -> int | None:
         """Return how many keys `owner` has in a slot or ANY_SLOT, in all databases, or None if it has not answered yet.
 
         Poll regularly and after `KeysCounted`. Each answer is returned once.
@@ -96,34 +76,17 @@ class KeyMigration:
         slot, nonce = message.body
         if not self._replication.loading():
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
-            target = self._slot_map.migrating.get(slot)
-            is_moving_elsewhere = (
-                target is not None and not target.failed and target.record.shard_id != sender.record.shard_id
-            )
-            self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys, is_moving_elsewhere))
+            self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
 
     def on_answer(self, sender: ClusterNode, message: Message) -> None:
-        slot, nonce, keys, is_moving_elsewhere = message.body
+        slot, nonce, keys = message.body
         query = self._queries.get((sender, slot))
         if query is not None and query.nonce == nonce:
-            query.answer = KeyCount(keys, is_moving_elsewhere)
+            query.answer = keys
             query.expires_at_ms = self._clock.now_ms + QUERY_TIMEOUT_MS
             self._outbox.emit(KeysCounted())
 
     # After the claim
-
-    def reopen(self, lost: int) -> int:
-        """Import again the `lost` slots whose source took a new epoch before it heard of the claim, and return them.
-
-        That happens if the source imports a slot itself or fails over. It no longer has the keys, so they must be kept.
-        """
-        slot_map, reopened = self._slot_map, 0
-        for slot, source in self.imported.items():
-            owner = slot_map.owners[slot]
-            if lost >> slot & 1 and owner is not None and owner.record.shard_id == source.record.shard_id:
-                slot_map.importing[slot] = owner
-                reopened |= 1 << slot
-        return reopened
 
     def keep_unmoved_keys(self, lost: int) -> int:
         """Mark the `lost` slots that were taken halfway through their migration as importing, and return them.
@@ -140,34 +103,6 @@ class KeyMigration:
                 self._slot_map.importing[slot] = owner
                 kept |= 1 << slot
         return kept
-
-    def finish_imports(self) -> None:
-        """Claim the importing slots whose first claim was overridden, or was made by this node's predecessor."""
-        myself = self._myself
-        slot_map = self._slot_map
-        if self.imported:
-            self._forget_released()
-        if not slot_map.importing or not self._health.confirmed or self._handoff.is_in_progress():
-            return
-        shard = self._view.member_index.shard(myself.record.shard_id)
-        if any(node.is_primary and node.promotion_epoch > myself.promotion_epoch for node in shard):
-            return
-        predecessors = [node for node in shard if node.is_primary and node.promotion_epoch < myself.promotion_epoch]
-        slots = [slot for slot in slot_map.importing if slot in self.imported or slot_map.owners[slot] in predecessors]
-        claimed = slot_set.mask_of(slots)
-        if claimed and (epoch := self._config_epoch.request_claim_epoch(claimed)):
-            drop_moves(slot_map.importing, claimed)
-            self._config_epoch.raise_epoch(epoch, claimed)
-
-    def _forget_released(self) -> None:
-        for slot, source in [*self.imported.items()]:
-            self.imported[slot] = owner = self._view.current_primary(source)
-            # 1. The source overrides the claim, and this node gives the slot up. 2. The source hears of that claim, and
-            # releases the slot. 3. The slot would have no owner, unless this node still repeats its claim.
-            if slot in self._slot_map.importing and self._slot_map.owners[slot] is None:
-                continue
-            if owner is self._myself or (owner.is_primary and not owner.record.slots >> slot & 1):
-                del self.imported[slot]
 
     # Role changes
 
@@ -199,7 +134,7 @@ class KeyMigration:
 
     def follow_failovers(self) -> None:
         """Point migrating and importing slots at the new primary after their peer's shard has failed over."""
-        for moves in (self._slot_map.migrating, self._slot_map.importing):
+        for moves in self._slot_map.marks:
             partners = {partner.id: partner for partner in moves.values()}
             successors = {node_id: self._view.current_primary(partner) for node_id, partner in partners.items()}
             for slot, partner in moves.items():
@@ -209,7 +144,6 @@ class KeyMigration:
 
     def abandon(self) -> None:
         """Forget all migrations."""
-        self._slot_map.migrating.clear()
-        self._slot_map.importing.clear()
-        self.imported.clear()
+        for moves in self._slot_map.marks:
+            moves.clear()
         self._unresolved.clear()

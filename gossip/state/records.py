@@ -101,6 +101,8 @@ class Records:
         self._history.record_change(before, self._myself.record)
         self._myself.delta = self._history.delta(self._myself.record)
         self._outbox.announce(self._myself, origin=True)
+        drop_moves(self._slot_map.leaving, self._myself.record.slots & ~before.slots)
+        drop_moves(self._slot_map.arriving, given_up)
         has_ended_migration = drop_moves(self._slot_map.migrating, given_up)
         if changed or has_ended_migration:
             self._outbox.emit(SlotMapChanged())

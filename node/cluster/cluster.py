@@ -12,7 +12,7 @@ from pyredis_cluster.gossip.model.errors import AnswerPending, ClusterError, Dro
 from pyredis_cluster.gossip.model.member import unpack_record
 
 from ..execution.blocking import Blocking
-from ..execution.client import Client, Transaction
+from ..execution.client import Client
 from ..execution.context import NodeContext
 from ..execution.dispatch.dispatcher import Dispatcher
 from ..execution.pausing import PausePurpose
@@ -91,14 +91,9 @@ class Cluster:
         return "" if owner is None else owner.id
 
     def has_open_slots(self, slots: Iterable[int]) -> bool:
-        """Return whether CLUSTER SETSLOT has marked any of `slots` as migrating or importing."""
+        """Return whether CLUSTER SETSLOT has opened any of `slots` for a move key by key."""
         slot_map = self.core.slot_map
         return any(slot in slot_map.migrating or slot in slot_map.importing for slot in slots)
-
-    def migration_target_id(self, slot: int) -> str:
-        """Return the ID of the node to which CLUSTER SETSLOT has marked `slot` as migrating, or ""."""
-        target = self.core.slot_map.migrating.get(slot)
-        return "" if target is None else target.id
 
     def is_ours(self, slot: int) -> bool:
         """Return whether this node owns or is importing `slot`."""
@@ -187,11 +182,18 @@ class Cluster:
         return is_running and self.core.durability.is_intact() and not self.core.health.is_isolated
 
     def run_when_answered(
-        self, client: Client, args: list[bytes], operation: Callable[[], bytes | None], after: Checkpoint | None = None
+        self,
+        client: Client,
+        args: list[bytes],
+        operation: Callable[[], bytes | None],
+        after: Checkpoint | None = None,
+        *,
+        is_queuing: bool = False,
     ) -> bytes:
         """Run an operation on the core and return its reply, or OK. The client waits while it raises AnswerPending.
 
-        It does not run before the checkpoint `after` has succeeded.
+        It does not run before the checkpoint `after` has succeeded. A client in MULTI can wait only if it `is_queuing`
+        the command.
         """
         command = client.command
         assert command is not None
@@ -216,27 +218,9 @@ class Cluster:
                 self.driver.apply_effects()
 
         timeout_ms = self.stretch_ms(ANSWER_WAIT_MS) if after is None else CHECKPOINT_TIMEOUT_MS
-        return attempt(may_wait=client.may_block) or self._blocking.block_until(
+        return attempt(may_wait=client.may_block or is_queuing) or self._blocking.block_until(
             client, args, timeout_ms, attempt, lambda _: attempt(may_wait=False) or OK
         )
-
-    def run_before_exec(self, transaction: Transaction, operation: Callable[[], None]) -> None:
-        """Make EXEC first run an operation on the core. It waits on AnswerPending, and aborts on any other error."""
-        clock, deadline_ms = self._context.clock, 0
-
-        def is_ready() -> bool:
-            nonlocal deadline_ms
-            deadline_ms = deadline_ms or clock.monotonic_ms + self.stretch_ms(ANSWER_WAIT_MS)
-            with self.driver.changing():
-                try:
-                    operation()
-                except AnswerPending:
-                    if clock.monotonic_ms < deadline_ms:
-                        return False
-                    raise
-            return True
-
-        transaction.is_ready = is_ready
 
     def reserve_epoch(self, node_id: str) -> int:
         """Return an epoch under which the given node may claim slots of this one, or 0 if there is none yet.

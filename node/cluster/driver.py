@@ -75,7 +75,7 @@ class CoreDriver:
     def changing(self, *, defers_effects: bool = False) -> Iterator[ClusterCore]:
         """Yield the core for an input, and then apply its effects. ClusterError is converted to CommandError.
 
-        With `defers_effects`, the caller must call `apply_effects` before it replies.
+        With `defers_effects`, the caller must have the effects applied.
         """
         try:
             with CORE_INPUT:

@@ -273,7 +273,13 @@ class ClusterRouter:
                 return TRYAGAIN if missing and (is_script or len(set(keys)) > 1) else None
         if client.flags & CLIENT_READONLY and not is_write and core.myself.primary_id == owner.id:
             return self._route_replica_read(client, slot, keys, owner)
-        return None if owner is core.myself else self.moved(client, slot, owner)
+        return None if owner is core.myself else self._redirect_to_owner(client, slot, owner)
+
+    def _redirect_to_owner(self, client: Client, slot: int, owner: ClusterNode) -> RedirectError:
+        """Return MOVED, or ASK from the end of a move by CLUSTER SETSLOT MIGRATING until CLUSTER SETSLOT NODE."""
+        # A gateway would take ASK to mean that some of the slot's keys are still here.
+        is_asking = slot in self.core.slot_map.leaving and client.origin.backend is None
+        return self.ask(client, slot, owner) if is_asking else self.moved(client, slot, owner)
 
     def _route_replica_read(
         self, client: Client, slot: int, keys: list[DatabaseKey], owner: ClusterNode
@@ -352,6 +358,6 @@ class ClusterRouter:
             elif owner is not core.myself and slot not in core.slot_map.importing:
                 replica_reads = client.flags & CLIENT_READONLY and not blocked.command.is_write
                 if not (replica_reads and core.myself.primary_id == owner.id):
-                    error = self.moved(client, slot, owner)
+                    error = self._redirect_to_owner(client, slot, owner)
             if error is not None:
                 self.blocking.complete(client, error.encode())

@@ -70,8 +70,6 @@ def _run_queued(append_only: AppendOnlyFile, client: Client, transaction: Transa
                 yield denial.encode()
     finally:
         journal.commit()
-        if transaction.on_end is not None:
-            transaction.on_end()
 
 
 @aof_command("exec", arity=1, flags="noscript loading stale skip_slowlog", since="1.2.0", group="transactions")
@@ -84,12 +82,6 @@ def exec_(append_only: AppendOnlyFile, client: Client, args: list[bytes]) -> byt
     transaction = client.transaction
     if transaction is None:
         raise CommandError("EXEC without MULTI")
-    try:
-        if transaction.is_ready is not None and not transaction.aborted and not transaction.is_ready():
-            return client.dispatcher.blocking.retry_later(client, args)
-    except CommandError as error:
-        client.end_transaction()
-        raise CommandError(f"Transaction discarded because of: {error.message}", "EXECABORT") from None
     replies, size_bytes, limits = [], 0, client.dispatcher.output_limits
     try:
         if transaction.aborted:

@@ -140,16 +140,6 @@ class Blocking:
         self._conditions[client] = condition
         return NO_REPLY
 
-    def retry_later(self, client: Client, args: list[bytes]) -> bytes:
-        """Block the client until the next `check_conditions`, and then handle its request again. Return `NO_REPLY`."""
-
-        def retry() -> None:
-            self.release(client)
-            client.resume([args])
-
-        self._conditions[client] = retry
-        return self.block(client, args, [], 0, lambda _: NO_REPLY, kind="pause")
-
     def defer(
         self,
         client: Client,

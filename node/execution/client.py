@@ -81,21 +81,15 @@ class Transaction:
         aborted: Whether a command was rejected, so that EXEC will fail.
         input_bytes: What the C extension has read since MULTI. It checks no limit while that is little.
         exceeds_output_limit: Whether the client must be disconnected, once EXEC has run all the commands.
-        is_ready: If set, EXEC waits until it returns True. It raises CommandError to discard the transaction.
-        bumped_epoch: The config epoch that `is_ready` has taken for a queued CLUSTER BUMPEPOCH, or None.
-        on_end: If set, called after the last command.
     """
 
     __slots__ = (
         "_measured",
         "aborted",
-        "bumped_epoch",
         "commands",
         "exceeds_output_limit",
         "first_database",
         "input_bytes",
-        "is_ready",
-        "on_end",
         "selections",
     )
 
@@ -105,9 +99,6 @@ class Transaction:
         self.commands: list[tuple[Command, list[bytes]]] = []
         self.aborted = self.exceeds_output_limit = False
         self.input_bytes = 0
-        self.is_ready: Callable[[], bool] | None = None
-        self.bumped_epoch: int | None = None
-        self.on_end: Callable[[], None] | None = None
         self._measured = (0, 0)
 
     @property

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from pyredis_cluster.gossip.detection.convergence import ConvergenceCheck
 from pyredis_cluster.gossip.model import slot_set
+from pyredis_cluster.gossip.model.slot_map import drop_moves
 
 from ...execution.acl.user import User
 from ...execution.blocking import Blocking
@@ -23,7 +24,7 @@ from ...modules.services import Shards
 from ...networking.outgoing import Connector
 from ...networking.reactor import Reactor
 from ...networking.traffic import Stats
-from ...persistence.checkpoints import NOT_SAVED, Checkpoint, Checkpoints
+from ...persistence.checkpoints import Checkpoint, Checkpoints
 from ...protocol.errors import CommandError
 from ...protocol.reply import NO_REPLY, OK
 from ...replication.replica_link import ReplicaLink
@@ -88,11 +89,7 @@ class Migrations:
         """A save that began after this shard last lost a slot."""
         self._shard_saves: dict[Checkpoint, tuple[Checkpoint, int]] = {}
         """For each running `save_shard`, this node's own checkpoint and the offset of the request to the replicas."""
-        self._tracked: dict[tuple[int, bytes], Checkpoint | None] = {}
-        """The slots and tokens of the moves whose source keeps copies until this shard has saved the keys."""
-        self.moved_keys = MovedKeys(
-            self.context.config, self.reactor, self.cluster, self.shards, lambda: self.is_shard_persistent
-        )
+        self.moved_keys = MovedKeys(self.context.config.dbfilename)
         self._keyspace.on_flush.append(lambda: self._abort_incoming("the database was flushed"))
 
     # Admin commands
@@ -104,6 +101,11 @@ class Migrations:
         job.max_bytes_per_s = max_bytes_per_s
         self._queue(job)
         return job
+
+    def find_outgoing(self, slot: int) -> Job | None:
+        """Return the job that is moving `slot` away or purging its keys, if any."""
+        jobs = (*self._active_jobs(), *self._cleaning)
+        return next((job for job in jobs if job.exporting and slot in job.slots), None)
 
     def start_requested(self, job: Job) -> None:
         """Queue an outgoing job for the target's request, once. Raise CommandError if that attempt has failed."""
@@ -198,8 +200,8 @@ class Migrations:
 
     @property
     def is_shard_persistent(self) -> bool:
-        """Whether this node or a connected replica keeps the shard's keys on disk, or has been asked to."""
-        if self._tracked or self.replication.append_only.is_node_persistent:
+        """Whether this node or a connected replica keeps the shard's keys on disk."""
+        if self.replication.append_only.is_node_persistent:
             return True
         return any(link.is_saving is not None for link in self.replication.primary.links.values())
 
@@ -216,6 +218,8 @@ class Migrations:
             # The job's message may quote a key, which not every reader of the events may see.
             self._log_event(outgoing.job, "warning", f"ended as {outgoing.job.state.value}")
             self._ended.append(outgoing.job)
+            drop_moves(self.cluster.core.slot_map.leaving, slot_set.mask_of(outgoing.job.slots))
+            self.blocking.check_conditions()
         self._start_waiting()
 
     def _log_event(self, job: Job, kind: str, outcome: str) -> None:
@@ -363,15 +367,6 @@ class Migrations:
             raise CommandError("No such slot migration")
         return found
 
-    def save_slot(self, slot: int) -> Checkpoint | None:
-        """Start saving the keys that MIGRATE has put in a slot. Return None if there is nothing to wait for."""
-        if not self._keyspace.count_in_slot(slot):
-            return self.save_empty_slots([slot])
-        if self.is_shard_persistent:
-            return self.save_shard()
-        self.ask_replicas_to_save()
-        return None
-
     def save_empty_slots(self, slots: Sequence[int], *, awaits_replicas: bool = True) -> Checkpoint:
         """Start saving that arriving slots have no keys, on each node of the shard whose files may have old ones."""
         # 1. A saves a key, and moves its slot to B. 2. B deletes the key, and saves. 3. The slot returns to A.
@@ -395,25 +390,6 @@ class Migrations:
         core = self.cluster.core
         present = {core.myself.id, *(link.node_id for link in self.responsive_replicas())}
         return any(node.id not in present for node in core.copies.holders(core.myself))
-
-    def track_moved_keys(self, slot: int, token: bytes) -> None:
-        """Remember a source's token for as long as the keys that it sends with MIGRATE cannot have been dropped."""
-        self._tracked[slot, token] = None
-
-    def confirm_moved_keys(self, slot: int, token: bytes) -> bool:
-        """Save the keys of a tracked move and return whether that is done. Raise CommandError if it never will be."""
-        if (slot, token) not in self._tracked:
-            raise CommandError("No such slot migration")
-        if not self.cluster.owns_all([slot]) or self.blocking.pauses.is_offset_final:
-            return False
-        # MIGRATE may have sent further keys since CLUSTER SETSLOT NODE began its save.
-        checkpoint = self._tracked[slot, token] = self._tracked[slot, token] or self.save_shard()
-        if checkpoint.is_saved is None:
-            return False
-        del self._tracked[slot, token]
-        if not checkpoint.is_saved:
-            raise CommandError(NOT_SAVED.message, NOT_SAVED.code)
-        return True
 
     def save_shard(self) -> Checkpoint:
         """Return a checkpoint that also waits for the snapshots of the responsive replicas."""
@@ -509,7 +485,6 @@ class Migrations:
         if self._state.is_replica:
             self._promotion_check = None  # A replica owns no slot, so the purge would delete all of its data.
             self.purge.clear()
-            self._tracked.clear()
             self.on_purge_progress()
 
     def cron(self) -> None:
@@ -522,7 +497,6 @@ class Migrations:
         self.checkpoints.start_waiting()
         self.release_replies()
         self._requests.cron()
-        self._tracked = {move: save for move, save in self._tracked.items() if self.cluster.is_ours(move[0])}
         if self._promotion_check is not None and self._promotion_check.is_reached():
             self._promotion_check = None
             self.purge.add_lost(self._keyspace.list_used_slots())

@@ -8,7 +8,6 @@ from ipaddress import ip_address
 from itertools import islice
 
 from pyredis_cluster.gossip import admin
-from pyredis_cluster.gossip.model.errors import ClusterError
 from pyredis_cluster.gossip.model.slots import SLOT_COUNT
 
 from ...cluster.cluster import Cluster
@@ -188,22 +187,29 @@ def reset(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
+def _list_queued(client: Client, *names: str) -> list[list[bytes]]:
+    """Return the arguments of the named commands in the client's transaction."""
+    queued = () if client.transaction is None else client.transaction.commands
+    return [args for command, args in queued if command.name in names]
+
+
 def _queue_bump_epoch(server: DataNode, client: Client, command: Command, args: list[bytes]) -> bytes:
-    """Make EXEC take the epoch before its first command, while it can still wait or fail as a whole."""
-    # 1. `redis-cli --cluster fix` sends DELSLOTS, ADDSLOTS and BUMPEPOCH in a transaction. 2. Only BUMPEPOCH fails.
-    # 3. This node acknowledges writes to the slot, until its old owner's higher epoch takes it back.
-    transaction, was_replica = client.transaction, server.state.is_replica
+    """Take the epoch before the reply QUEUED, because EXEC cannot wait for a vote. A failure aborts the transaction."""
+    transaction = client.transaction
     assert transaction is not None
+    if transaction.aborted or not client.config.cluster_enabled:
+        return client.queue(command, args)
+    cluster = server.cluster
 
-    def bump() -> None:
-        if server.state.is_replica and not was_replica:
-            raise ClusterError("This node is a replica now")
-        if admin.bump_epoch(server.cluster.core, server.cluster.driver.now_ms()):
-            transaction.bumped_epoch = server.cluster.core.myself.config_epoch
+    def attempt() -> bytes:
+        added = [parse_slot(word) for each in _list_queued(client, "cluster|addslots") for word in each[2:]]
+        if not (added and admin.outrank_unseen_claims(cluster.core, added, cluster.driver.now_ms(), may_wait=True)):
+            admin.bump_epoch(cluster.core, cluster.driver.now_ms())
+        transaction.aborted = False
+        return client.queue(command, args)
 
-    if client.config.cluster_enabled:
-        server.cluster.run_before_exec(transaction, bump)
-    return client.queue(command, args)
+    client.command, transaction.aborted = command, True
+    return cluster.run_when_answered(client, args, attempt, is_queuing=True)
 
 
 @node_command("cluster|bumpepoch", arity=2, flags=ADMIN, since="3.0.0", group=GROUP, tips=("nondeterministic_output",),
@@ -211,12 +217,13 @@ def _queue_bump_epoch(server: DataNode, client: Client, command: Command, args: 
 def bump_epoch(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER BUMPEPOCH -> BUMPED epoch | STILL epoch
 
-    Advances the cluster config epoch. A primary with replicas waits for a majority's vote.
+    Advances the cluster config epoch. A primary with replicas waits for a majority's vote. Inside MULTI, the epoch is
+    taken when the command is queued.
+
     Complexity: O(1)
     """
-    cluster, transaction = server.cluster, client.transaction
-    if transaction is not None and transaction.bumped_epoch == cluster.core.myself.config_epoch:
-        transaction.bumped_epoch = None
+    cluster = server.cluster
+    if client.transaction is not None:
         return simple(b"BUMPED %d" % cluster.core.myself.config_epoch)
 
     def attempt() -> bytes:
@@ -259,16 +266,19 @@ def save_config(server: DataNode, client: Client, args: list[bytes]) -> bytes:
 
 def _add(server: DataNode, client: Client, args: list[bytes], slots: list[int]) -> bytes:
     cluster = server.cluster
-    checkpoint = _save_empty_slots(server, client, slots)
+    checkpoint = save_empty_slots(server, client, slots)
 
     def attempt() -> None:
-        admin.outrank_unseen_claims(cluster.core, slots, cluster.driver.now_ms(), may_wait=client.may_block)
+        if _list_queued(client, "cluster|bumpepoch"):
+            admin.require_strongest_claim(cluster.core, slots)
+        else:
+            admin.outrank_unseen_claims(cluster.core, slots, cluster.driver.now_ms(), may_wait=client.may_block)
         admin.add_slots(cluster.core, slots, cluster.driver.now_ms())
 
     return cluster.run_when_answered(client, args, attempt, checkpoint)
 
 
-def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Checkpoint:
+def save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Checkpoint:
     checkpoint = server.migrations.save_empty_slots(slots, awaits_replicas=client.may_block)
     if checkpoint.is_saved is None and not client.may_block:
         raise CommandError("This node must first save a snapshot, which cannot happen inside MULTI", "TRYAGAIN")
@@ -277,13 +287,12 @@ def _save_empty_slots(server: DataNode, client: Client, slots: list[int]) -> Che
 
 def _delete(cluster: Cluster, client: Client, slots: list[int]) -> bytes:
     # A transaction may add the slots again. Nodes that heard of the gap in between would answer CLUSTERDOWN.
-    transaction = client.transaction
-    if transaction is not None:
-        transaction.on_end = cluster.driver.apply_effects
-    with cluster.driver.changing(defers_effects=transaction is not None) as core:
+    is_deferred = bool(_list_queued(client, "cluster|addslots", "cluster|addslotsrange"))
+    with cluster.driver.changing(defers_effects=is_deferred) as core:
         admin.del_slots(core, slots, cluster.driver.now_ms())
-    if transaction is not None:  # The deferred effects would do this too late for the transaction's next command.
-        cluster.router.refresh()
+    if is_deferred:
+        cluster.driver.apply_effects_soon()
+        cluster.router.refresh()  # The deferred effects would do this too late for the transaction's next command.
     return OK
 
 
@@ -341,90 +350,6 @@ def flush_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     return OK
 
 
-@node_command("cluster|setslot", arity=-4, flags=ADMIN, since="3.0.0", group=GROUP)
-def set_slot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
-    """CLUSTER SETSLOT slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> -> OK
-
-    Binds a hash slot to a node. A node does not take the slot while its owner has keys in it, or inside MULTI, where it
-    cannot wait for the owner's answer. A node with data files first saves the slot's keys.
-
-    Complexity: O(1)
-    """
-    cluster = server.cluster
-    core = cluster.core
-    with cluster.driver.changing():
-        admin.require_primary(core)
-    slot = parse_slot(args[2])
-    action = args[3].lower()
-    node_id = as_text(args[4]) if len(args) == 5 else ""
-    if action == b"stable" and len(args) == 4:
-        if slot in core.slot_map.importing:
-            _require_no_keys_in_other_databases(client, slot)
-        with cluster.driver.changing():
-            admin.set_slot_stable(core, slot)
-    elif action == b"migrating" and len(args) == 5:
-        return cluster.run_when_answered(client, args, lambda: _start_migrating(server, slot, node_id))
-    elif action == b"importing" and len(args) == 5:
-        server.migrations.require_no_leftovers(slot)  # Otherwise the snapshot would have them too.
-        checkpoint = _save_empty_slots(server, client, [slot])
-        return cluster.run_when_answered(client, args, lambda: _start_importing(server, slot, node_id), checkpoint)
-    elif action == b"node" and len(args) == 5:
-        # Without a live owner, the leftover keys are the only copy, and adopting them is what the operator wants.
-        if node_id == core.myself.id and cluster.is_foreign(slot):
-            server.migrations.require_no_leftovers(slot)
-        checkpoint = None
-        if node_id == core.myself.id:
-            checkpoint = (
-                server.migrations.save_slot(slot) if client.may_block else _save_empty_slots(server, client, [slot])
-            )
-        return cluster.run_when_answered(client, args, lambda: _assign_slot(server, client, slot, node_id), checkpoint)
-    else:
-        raise CommandError("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP")
-    return OK
-
-
-def _require_no_keys_in_other_databases(client: Client, slot: int) -> None:
-    """Keep `redis-cli --cluster fix`, which moves only the keys of database 0, from stranding the others."""
-    for database in client.db.keyspace.databases[1:]:
-        if database.keys_in_slot(slot):
-            raise CommandError(
-                f"Can't close hashslot {slot} while database {database.index} has imported keys in it. "
-                "Move them first, for example with `pyredis-cluster fix`"
-            )
-
-
-def _require_no_failover(server: DataNode) -> None:
-    """Reject an open slot of which the successor would not learn, so that it would miss the keys on the other side."""
-    if server.blocking.pauses.is_offset_final:
-        raise CommandError("A failover or a shutdown is in progress, try again later")
-
-
-def _start_migrating(server: DataNode, slot: int, node_id: str) -> None:
-    _require_no_failover(server)
-    server.migrations.require_no_job([slot])
-    admin.set_slot_migrating(server.cluster.core, slot, node_id)
-
-
-def _start_importing(server: DataNode, slot: int, node_id: str) -> None:
-    _require_no_failover(server)
-    server.migrations.require_no_job([slot])
-    server.migrations.require_no_leftovers(slot)
-    admin.set_slot_importing(server.cluster.core, slot, node_id)
-
-
-def _assign_slot(server: DataNode, client: Client, slot: int, node_id: str) -> None:
-    core, now_ms = server.cluster.core, server.cluster.driver.now_ms()
-    if node_id == core.myself.id:
-        server.migrations.require_no_job([slot])
-        if not client.may_block and core.slot_map.owners[slot] not in (None, core.myself):
-            raise ClusterError(f"Can't take hashslot {slot} inside MULTI, because its owner must be asked for its keys")
-        if slot in core.slot_map.importing:
-            admin.require_voters_for_import(core)
-        admin.require_all_keys_imported(core, slot, now_ms)
-    keys = server.keyspace.count_in_slot(slot)
-    admin.set_slot_node(core, slot, node_id, keys=keys, now_ms=now_ms, may_wait=client.may_block)
-
-
 @node_command("cluster|keyslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
 def keyslot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """CLUSTER KEYSLOT key -> integer
@@ -434,6 +359,13 @@ def keyslot(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """
     require_cluster(server)
     return integer(client.db.slot_of(args[2]))
+
+
+def _is_hidden(server: DataNode, slot: int) -> bool:
+    """Return whether CLUSTER SETSLOT's job is filling or purging a slot here. A tool must not move those keys."""
+    slot_map = server.cluster.core.slot_map
+    is_marked = slot in slot_map.leaving or slot in slot_map.arriving
+    return is_marked and not slot_map.owned[slot] and slot not in slot_map.importing
 
 
 @node_command("cluster|countkeysinslot", arity=3, flags="stale", since="3.0.0", group=GROUP)
@@ -447,7 +379,7 @@ def count_keys_in_slot(server: DataNode, client: Client, args: list[bytes]) -> b
     slot = parse_integer(args[2])
     if not 0 <= slot < SLOT_COUNT:
         raise CommandError("Invalid slot")
-    return integer(len(client.db.keys_in_slot(slot)))
+    return integer(0 if _is_hidden(server, slot) else len(client.db.keys_in_slot(slot)))
 
 
 @node_command(
@@ -468,6 +400,8 @@ def get_keys_in_slot(server: DataNode, client: Client, args: list[bytes]) -> byt
     slot, count = parse_integer(args[2]), parse_integer(args[3])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise CommandError("Invalid slot or number of keys")
+    if _is_hidden(server, slot):
+        return bulk_array([])
     keys = client.db.keys_in_slot(slot)
     names = [*islice(readable_keys(client, keys), count)]
     if count and len(keys) and not names and slot in server.cluster.core.slot_map.migrating:

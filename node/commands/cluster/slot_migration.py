@@ -16,7 +16,7 @@ from ...protocol.errors import CommandError, SyntaxError_
 from ...protocol.reply import OK, array, bulk, integer
 from ...server.data_node import DataNode
 from ..components import node_command
-from .admin import parse_slot, require_cluster
+from .admin import require_cluster
 
 FLAGS = "admin stale no_async_loading noscript"
 
@@ -195,8 +195,7 @@ def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     An internal command that the source of a slot migration sends to the target. The reply to FINISH is the target's
     node record. For an import task, the target first sends `REQUEST id name retries start end [start end ...]`, and
     the source then sends DELIVER in place of ESTABLISH. After `SAVE name token`, the target sends the token once the
-    keys are on its disk. A source with data files sends `TRACK slot token` before it uses MIGRATE, and afterwards
-    repeats `CONFIRM slot token` until the reply is 1, which means that the target has saved those keys.
+    keys are on its disk.
     Complexity: O(N) where N is the number of slots
     """
     cluster = server.cluster
@@ -207,11 +206,6 @@ def sync_slots(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if verb == b"SAVE" and len(args) == 5:
         migrations.find_incoming(client, args[3]).save(args[4])
         return OK
-    if verb == b"TRACK" and len(args) == 5:
-        migrations.track_moved_keys(parse_slot(args[3]), args[4])
-        return OK
-    if verb == b"CONFIRM" and len(args) == 5:
-        return integer(int(migrations.confirm_moved_keys(parse_slot(args[3]), args[4])))
     if verb == b"CEDED" and len(args) == 4:
         cluster.apply_release(args[3])
         return OK

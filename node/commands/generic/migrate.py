@@ -17,7 +17,6 @@ from ...protocol.arguments.options import Options, as_given, everything, flag, o
 from ...protocol.errors import CommandError
 from ...protocol.reply import OK, simple
 from ...server.data_node import DataNode
-from ...storage.keyspace.database import Database
 from ...storage.types.payload import dump_value
 from ..components import node_command
 
@@ -104,6 +103,8 @@ def migrate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     """  # noqa: E501
     request = _parse(args)
     needs_commit = client.context.state.is_synchronous and not client.config.cluster_allow_data_loss
+    if needs_commit and not request.copy:  # A slot that moves key by key has only Redis's guarantees.
+        needs_commit = not server.cluster.has_open_slots(map(client.db.slot_of, request.keys))
     if needs_commit and not (request.copy and client.may_block):
         raise _UNSAFE_IN_SYNC_MODE
     found: list[tuple[bytes, bytes]] = []
@@ -117,7 +118,7 @@ def migrate(server: DataNode, client: Client, args: list[bytes]) -> bytes:
     if aof.durable_offset() != client.context.journal.offset and not aof.sync() and aof.rejection is not None:
         raise aof.rejection  # The target would show a value that a power cut can undo here.
     names, payload = _encode(client, request, found)
-    send = partial(_send, server, client, request, found=found, names=names, payload=payload)
+    send = partial(_send, server, client, request, names=names, payload=payload)
     return _send_when_committed(server, client, args, request.timeout_ms, send) if needs_commit else send()
 
 
@@ -137,47 +138,21 @@ def _send_when_committed(
     )
 
 
-def _send(
-    server: DataNode,
-    client: Client,
-    request: _Request,
-    *,
-    found: list[tuple[bytes, bytes]],
-    names: list[bytes],
-    payload: bytes,
-) -> bytes:
+def _send(server: DataNode, client: Client, request: _Request, *, names: list[bytes], payload: bytes) -> bytes:
     """Transfer the keys, delete those that have moved, and return the reply."""
-    database = client.db
-    is_moving_slot = client.config.cluster_enabled and not request.copy
-    append_copies = server.migrations.moved_keys.open(database.slot_of(names[0])) if is_moving_slot else None
     try:
         acknowledged, rejection = _transfer(server.migrate_links, client, request, names, payload)
     except _TransferError as error:
         acknowledged, rejection = error.acknowledged, error
     if acknowledged and not request.copy:
-        if append_copies is not None:
-            _keep_copies(append_copies, database, acknowledged, dict(found))
         for name in acknowledged:
-            database.drop(name)
+            client.db.drop(name)
         client.propagate_as([b"DEL", *acknowledged])
     if rejection is None:
         return OK
     # Return the error instead of raising it: a raised error implies no effect, but keys may have been deleted.
     assert client.command is not None
     return client.dispatcher.fail(client.command, rejection)
-
-
-def _keep_copies(
-    append: Callable[[bytes], None], database: Database, names: list[bytes], dumps: dict[bytes, bytes]
-) -> None:
-    commands = [[b"SELECT", b"%d" % database.index]]
-    commands += ([b"RESTORE", name, b"%d" % (database.expiry_ms(name) or 0), dumps[name], b"ABSTTL"] for name in names)
-    try:
-        append(b"".join(map(encode_command, commands)))
-    except OSError as error:
-        raise CommandError(
-            f"Can't save copies of the moved keys: {error.strerror}. Repair the disk and retry with REPLACE", "MISCONF"
-        ) from None
 
 
 def _encode(client: Client, request: _Request, found: list[tuple[bytes, bytes]]) -> tuple[list[bytes], bytes]:
