@@ -15,7 +15,7 @@ from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode,
 from .model.nodes_conf import BUS_PORT_OFFSET
 from .model.position import NO_DATA
 from .model.slot_map import beats, drop_moves
-from .model.slot_set import ALL_SLOTS, mask_of
+from .model.slot_set import ALL_SLOTS
 from .ownership.key_migration import ANY_SLOT
 
 SETSLOT_ON_REPLICA = "SETSLOT only with masters"
@@ -322,8 +322,11 @@ def _rename(core: ClusterCore, record: NodeRecord) -> None:
     core.view.digest = core.myself.digest
 
 
-def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
-    """Claim unassigned slots (CLUSTER ADDSLOTS and ADDSLOTSRANGE)."""
+def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float, *, is_bumped: bool = False) -> None:
+    """Claim unassigned slots (CLUSTER ADDSLOTS and ADDSLOTSRANGE).
+
+    `is_bumped` means that the same transaction has taken a new epoch, to override the claims of other nodes.
+    """
     core.advance(now_ms)
     _require_data_node(core)
     _require_current_role(core)
@@ -334,8 +337,13 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:
         if mask >> slot & 1:
             raise ClusterError(f"Slot {slot} specified multiple times")
         mask |= 1 << slot
-    claimants = (node for node in core.nodes.values() if node.record.slots & mask)
-    if core.durability.is_sync and not all(node.failed and core.config.allow_data_loss for node in claimants):
+    claimants = [node for node in core.nodes.values() if node.record.slots & mask]
+    # 1. `redis-cli --cluster fix` queues DELSLOTS, ADDSLOTS and BUMPEPOCH. 2. Before EXEC, the slot's owner takes a
+    # later epoch. 3. This node would acknowledge writes to the slot, until that epoch took the slot back.
+    if is_bumped and (not core.myself.is_primary or any(beats(node, core.myself) for node in claimants)):
+        raise ClusterError("Another node has taken a later epoch since BUMPEPOCH was queued, try again")
+    may_override = core.config.allow_data_loss and (is_bumped or all(node.failed for node in claimants))
+    if core.durability.is_sync and claimants and not may_override:
         raise ClusterError("A node still claims these slots. Run CLUSTER DELSLOTS on it first, or forget it")
     drop_moves(core.slot_map.importing, mask)
     core.change_self(slots=core.myself.record.slots | mask)
@@ -365,16 +373,6 @@ def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float
     if core.handoff.is_in_progress() or not core.config_epoch.renew_epoch():
         raise AnswerPending(_NO_EPOCH)
     return True
-
-
-def require_strongest_claim(core: ClusterCore, slots: Iterable[int]) -> None:
-    """Check that this primary's epoch would win `slots` from every node that claims any of them."""
-    # 1. `redis-cli --cluster fix` queues DELSLOTS, ADDSLOTS and BUMPEPOCH. 2. Before EXEC, the slot's owner takes a
-    # later epoch. 3. This node would acknowledge writes to the slot, until that epoch took the slot back.
-    mask = mask_of(slots)
-    rivals = (node for node in core.nodes.values() if node is not core.myself and node.record.slots & mask)
-    if not core.myself.is_primary or any(beats(node, core.myself) for node in rivals):
-        raise ClusterError("Another node has taken a later epoch since BUMPEPOCH was queued, try again")
 
 
 def del_slots(core: ClusterCore, slots: Sequence[int], now_ms: float) -> None:

@@ -149,7 +149,7 @@ class TransactionState:
         deadline_ms = operations.clock_ms() + router.options.retry_timeout_ms
         attempts = 0
         while (next_step := (yield from self._try_watch(request))) is not Next.DONE:
-            # After ASK the slot is migrating and cannot be watched. Wait for the migration to finish.
+            # A slot that moves key by key cannot be watched. Wait for the migration to finish.
             attempts += 1
             pause_ms = router.pause_ms(request) if next_step is Next.LATER else router.backoff_ms(attempts)
             if operations.clock_ms() + pause_ms >= deadline_ms:
@@ -162,7 +162,9 @@ class TransactionState:
     def _try_watch(self, request: Request) -> Operation[Next]:
         operations = self._operations
         router = operations.router
-        target = router.choose(request, operations.clock_ms())
+        # The node that ASK names accepts WATCH without ASKING if it has the whole slot, and redirects it otherwise.
+        asked, request.asking = request.target if request.asking else None, False
+        target = asked or router.choose(request, operations.clock_ms())
         lease = Lease(target)
         yield lease
         if lease.error is not None:

@@ -149,7 +149,8 @@ class Durability:
     def _may_have_writes(self) -> bool:
         """Return False for a primary with neither slots nor replicas, such as a node that has just joined."""
         myself = self._core.myself
-        return myself.owned != 0 or len(self._core.copies.holders(myself)) > 1
+        is_drained = bool(self._core.slot_map.leaving)  # Its replicas are about to follow its last slot.
+        return myself.owned != 0 or (len(self._core.copies.holders(myself)) > 1 and not is_drained)
 
     def _set_rejects_writes(self, *, rejects_writes: bool) -> None:
         self._rejects_writes = rejects_writes

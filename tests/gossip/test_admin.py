@@ -113,7 +113,7 @@ def test_invalid_command_on_a_primary_gives_the_redis_error_and_changes_nothing(
 @pytest.mark.parametrize(
     ("operation", "text"),
     [
-        (lambda core: admin.set_slot_stable(core, 1), "Please use SETSLOT only with masters."),
+        (lambda core: admin.set_slot_stable(core, 1, 0), "Please use SETSLOT only with masters."),
         (lambda core: admin.forget(core, B, NOW), "Can't forget my master!"),
     ],
 )

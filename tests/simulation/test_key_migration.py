@@ -9,8 +9,7 @@ from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slots import key_slot
 
 from tests.simulator.nodes.datagrams import between, drop_kinds, drop_rumors
-from tests.simulator.nodes.script import settle, wait_for
-from tests.simulator.nodes.truth import Truth
+from tests.simulator.nodes.script import KEY_BY_KEY, settle, wait_for
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
 
@@ -32,7 +31,7 @@ def close_slot(source: Node, target: Node) -> None:
 
 @pytest.mark.parametrize("is_closed", [False, True])
 @pytest.mark.parametrize("index", [0, 1], ids=["source", "target"])
-@simulated(topology="cluster", shards=2, replicas=0, persistence="always")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="always", directives=KEY_BY_KEY)
 def test_moved_key_survives_a_restart_with_an_old_nodes_conf(world: World, index: int, is_closed: bool) -> None:
     (source, target), node, path = world.nodes, world.nodes[index], f"{DATA_DIRECTORY}/nodes.conf"
     node.call("CLUSTER", "SAVECONFIG")
@@ -53,7 +52,7 @@ def test_moved_key_survives_a_restart_with_an_old_nodes_conf(world: World, index
     assert target.call("GET", "b") == b"moved"
 
 
-@simulated(topology="cluster", shards=2, replicas=0)
+@simulated(topology="cluster", shards=2, replicas=0, directives=KEY_BY_KEY)
 def test_source_of_a_slot_keeps_it_when_it_replaces_the_target(world: World) -> None:
     source, target = world.nodes
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, SLOT - 1, SLOT + 1, 8191, "NODE", target.core.myself.id)
@@ -74,21 +73,6 @@ def crash(world: World, node: Node) -> None:
     settle(world)
 
 
-@pytest.mark.exhaustive
-@pytest.mark.xfail(strict=True, reason="as in Redis, the source cannot tell that the target has a copy")
-@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
-def test_deleted_key_stays_deleted_after_the_source_has_lost_its_move(world: World) -> None:
-    source, target = world.nodes
-    source.call("SET", "b", "old")
-    start_moving_back(source, target)
-    source.call("SAVE")
-    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)
-    crash(world, source)
-    source.call("DEL", "b")
-    close_slot(source, target)
-    assert target.call("GET", "b") is None
-
-
 def start_moving_back(owner: Node, target: Node) -> None:
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", owner.core.myself.id)
     owner.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
@@ -96,7 +80,7 @@ def start_moving_back(owner: Node, target: Node) -> None:
 
 @pytest.mark.parametrize("route", ["importing", "node", "job"])
 @pytest.mark.parametrize("persistence", ["rdb", "no"])
-@simulated(topology="cluster", shards=2, replicas=0)
+@simulated(topology="cluster", shards=2, replicas=0, directives=KEY_BY_KEY)
 def test_returning_slot_does_not_bring_back_deleted_keys(world: World, persistence: str, route: str) -> None:
     first, second = world.nodes
     first.call("SET", "b", "old")
@@ -119,7 +103,7 @@ def test_returning_slot_does_not_bring_back_deleted_keys(world: World, persisten
     assert first.call("GET", "b") is None
 
 
-@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb", directives=KEY_BY_KEY)
 def test_import_does_not_adopt_the_keys_of_an_abandoned_one(world: World) -> None:
     owner, target = world.nodes
     move_key(owner, target)
@@ -134,7 +118,7 @@ def test_import_does_not_adopt_the_keys_of_an_abandoned_one(world: World) -> Non
     assert not target.data.keyspace.count_in_slot(SLOT)
 
 
-@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb", directives=KEY_BY_KEY)
 def test_empty_slots_need_no_snapshot_if_the_last_one_has_none_of_their_keys(world: World) -> None:
     source, target = world.nodes
     target.call("SAVE")
@@ -147,7 +131,7 @@ def test_empty_slots_need_no_snapshot_if_the_last_one_has_none_of_their_keys(wor
     assert target.data.persistence.saves == 1
 
 
-@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb", directives=KEY_BY_KEY)
 def test_import_inside_a_transaction_is_rejected_until_the_old_keys_are_off_the_disk(world: World) -> None:
     first, second = world.nodes
     first.call("SET", "b", "old")
@@ -162,23 +146,27 @@ def test_import_inside_a_transaction_is_rejected_until_the_old_keys_are_off_the_
             world.scheduler.sleep(0.5)
 
 
-@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb")
+@simulated(topology="cluster", shards=2, replicas=0, persistence="rdb", directives=KEY_BY_KEY)
 def test_target_saves_again_if_a_flush_cancels_its_snapshot(world: World) -> None:
-    source, target = world.nodes
-    move_key(source, target)
-    target.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
+    first, second = world.nodes
+    first.call("MSET", "b", "old", "{b}2", "old")
+    first.call("SET", "f", "kept")
+    first.call("SAVE")
+    first.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", SLOT, SLOT, "NODE", second.core.myself.id)
+    settle(world)
+    first.call("CONFIG", "SET", "rdb-key-save-delay", 100_000)
 
     def flush() -> None:
-        wait_for(world, lambda: target.data.persistence.child_active)
-        target.call("FLUSHALL")
+        wait_for(world, lambda: first.data.persistence.child_active)
+        first.call("FLUSHALL")
 
     world.operator.spawn("flush", flush)
-    close_slot(source, target)
+    start_moving_back(second, first)
     assert any("Background saving error" in line for line in world.timeline.lines)
 
 
 @pytest.mark.parametrize("then", ["CLUSTER BUMPEPOCH", "MULTI, CLUSTER BUMPEPOCH, EXEC"])
-@simulated(topology="cluster", shards=2, replicas=1)
+@simulated(topology="cluster", shards=2, replicas=1, directives=KEY_BY_KEY)
 def test_replaced_target_does_not_override_its_successor(world: World, then: str) -> None:
     def take_slot() -> None:
         with suppress(NodeRefused):
@@ -203,7 +191,7 @@ def test_replaced_target_does_not_override_its_successor(world: World, then: str
     assert successor.call("GET", "a") == b"acknowledged"
 
 
-@simulated(topology="cluster", shards=3, replicas=1)
+@simulated(topology="cluster", shards=3, replicas=1, directives=KEY_BY_KEY)
 def test_target_takes_a_slot_although_the_other_primaries_were_told_first(world: World) -> None:
     source, target, bystander, *replicas = world.nodes
     for replica in replicas[::2]:
@@ -215,35 +203,16 @@ def test_target_takes_a_slot_although_the_other_primaries_were_told_first(world:
     assert target.call("GET", "b") == b"moved"
 
 
-@simulated(topology="cluster", shards=2, replicas=1)
-def test_no_slot_is_opened_while_its_claim_would_lack_a_majority(world: World) -> None:
+@simulated(topology="cluster", shards=2, replicas=1, directives=KEY_BY_KEY)
+def test_target_with_a_replica_takes_no_slot_without_a_majority(world: World) -> None:
     source, target, *replicas = world.nodes
     move_key(source, target)
     for replica in replicas:
         replica.process.terminate(signal.SIGKILL)
     world.scheduler.sleep(1)
-    for step in ((SLOT + 1, "IMPORTING", source.core.myself.id), (SLOT, "NODE", target.core.myself.id)):
-        with pytest.raises(NodeRefused, match="2 of the 4 voters are down"):
-            target.call("CLUSTER", "SETSLOT", *step, timeout_ms=10_000)
+    with pytest.raises(NodeRefused, match="majority"):
+        target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id, timeout_ms=10_000)
     replicas[0].start()
     wait_for(world, lambda: replicas[0].is_ready and replicas[0].core.health.confirmed)
     close_slot(source, target)
-    assert target.call("GET", "b") == b"moved"
-
-
-@simulated(topology="cluster", shards=2, replicas=0)
-def test_ground_truth_finds_the_moved_keys_while_the_source_overrides_the_claim(world: World) -> None:
-    truth = Truth(world)
-    source, target = world.nodes
-    move_key(source, target)
-    with (
-        world.network.filter_datagrams(between([target], [source], drop_rumors)),
-        world.stall_exchanges([source], [target]),
-    ):
-        target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.core.myself.id)
-        wait_for(world, lambda: source.core.current_epoch >= target.core.myself.config_epoch)
-        assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
-        assert source.core.slot_map.owners[SLOT] is source.core.myself
-    settle(world)
-    truth.check()
     assert target.call("GET", "b") == b"moved"

@@ -33,6 +33,8 @@ def take_by_force(node: Node, slot: int) -> None:
 
 
 def strand_key(source: Node, target: Node) -> None:
+    for node in (source, target):
+        node.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
     source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.core.myself.id)
     source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)

@@ -12,7 +12,7 @@ from tests.simulator.nodes import checks
 from tests.simulator.nodes.edits import intercept
 from tests.simulator.nodes.faults.state_files import put_file, read_file
 from tests.simulator.nodes.machine.disk import File
-from tests.simulator.nodes.script import read_set_aside, settle, wait_for
+from tests.simulator.nodes.script import KEY_BY_KEY, read_set_aside, settle, wait_for
 from tests.simulator.nodes.stage import Stage
 from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.truth.copies import Reply
@@ -304,7 +304,7 @@ def test_handover_to_a_replica_that_restarts_promotes_its_new_process(world: Wor
     truth.check()
 
 
-@simulated(topology="cluster", shards=2, replicas=0)
+@simulated(topology="cluster", shards=2, replicas=0, directives=KEY_BY_KEY)
 def test_repeated_migrate_changes_nothing_after_a_field_has_expired_on_both_sides(world: World) -> None:
     truth, (source, target), slot = Truth(world), world.nodes, key_slot(b"b")
     source.call("HSET", "b", "kept", 1, "expired", 2)
@@ -322,7 +322,7 @@ def test_repeated_migrate_changes_nothing_after_a_field_has_expired_on_both_side
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
-@simulated(topology="cluster", shards=2, replicas=0)
+@simulated(topology="cluster", shards=2, replicas=0, directives=KEY_BY_KEY)
 def test_migrate_may_find_its_value_on_the_target_but_not_leave_another(world: World, is_stored: bool) -> None:
     truth, (source, target), slot = Truth(world), world.nodes, key_slot(b"b")
     source.call("SET", "b", "moved")

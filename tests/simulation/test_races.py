@@ -17,13 +17,13 @@ from pyredis_cluster.gossip.model.slots import key_slot
 from tests.simulator.nodes.datagrams import drop_kinds
 from tests.simulator.nodes.faults.state_files import put_file
 from tests.simulator.nodes.machine.network import StreamSocket
-from tests.simulator.nodes.script import settle, wait_for
+from tests.simulator.nodes.script import KEY_BY_KEY, settle, wait_for
 from tests.simulator.nodes.truth import Truth
 from tests.simulator.nodes.world import DATA_DIRECTORY, Node, World
 from tests.support.simulated import simulated
 
 
-@simulated(topology="cluster", shards=2, replicas=0)
+@simulated(topology="cluster", shards=2, replicas=0, directives=KEY_BY_KEY)
 def test_setslot_is_rejected_while_a_job_moves_the_slot(world: World) -> None:
     (source, target), slot = world.nodes, key_slot(b"b")
     source_id, target_id = (node.core.myself.id for node in world.nodes)
@@ -73,7 +73,7 @@ def test_node_can_be_removed_twice_within_a_minute(world: World) -> None:
     assert sum(f"removed node {node.core.myself.id}" in text for text in events) == 2
 
 
-@simulated(topology="cluster", shards=3, replicas=0)
+@simulated(topology="cluster", shards=3, replicas=0, directives=KEY_BY_KEY)
 def test_migrating_slot_cannot_be_sent_to_a_second_target(world: World) -> None:
     source, first, second = world.nodes
     for _ in range(2):
@@ -82,7 +82,7 @@ def test_migrating_slot_cannot_be_sent_to_a_second_target(world: World) -> None:
         source.call("CLUSTER", "SETSLOT", 0, "MIGRATING", second.core.myself.id)
 
 
-@simulated(topology="cluster", shards=2)
+@simulated(topology="cluster", shards=2, directives=KEY_BY_KEY)
 def test_slot_cannot_be_opened_once_a_manual_failover_has_fixed_its_offset(world: World) -> None:
     primary, other, replica, _ = world.nodes
     replica.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 6)  # votes

@@ -271,20 +271,6 @@ def test_member_that_has_moved_to_another_cluster_does_not_connect_the_two(
         assert (len(topology.members), [*topology.unreachable]) == (size - 1, [moved.core.myself.id])
 
 
-@simulated(topology="cluster", shards=3, replicas=0)
-def test_third_node_cannot_take_a_migrating_slot(world: World) -> None:
-    source, target, third = world.nodes
-    slot = source.call("CLUSTER", "KEYSLOT", "b")
-    source.call("SET", "b", "moved")
-    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
-    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
-    source.call("MIGRATE", target.address.host, target.address.port, "b", 0, 1000)
-    with pytest.raises(NodeRefused, match="migrating it to another node"):
-        third.call("CLUSTER", "SETSLOT", slot, "NODE", third.core.myself.id)
-    target.call("CLUSTER", "SETSLOT", slot, "NODE", target.core.myself.id)
-    assert target.call("GET", "b") == b"moved"
-
-
 @simulated(topology="cluster", shards=3, replicas=1, persistence="always")
 def test_member_that_has_missed_a_failover_does_not_mislead_the_tools(world: World) -> None:
     (primary, promoted), (healthy, cut_off), _ = world.list_shards()

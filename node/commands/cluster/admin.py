@@ -269,11 +269,10 @@ def _add(server: DataNode, client: Client, args: list[bytes], slots: list[int]) 
     checkpoint = save_empty_slots(server, client, slots)
 
     def attempt() -> None:
-        if _list_queued(client, "cluster|bumpepoch"):
-            admin.require_strongest_claim(cluster.core, slots)
-        else:
+        is_bumped = bool(_list_queued(client, "cluster|bumpepoch"))
+        if not is_bumped:
             admin.outrank_unseen_claims(cluster.core, slots, cluster.driver.now_ms(), may_wait=client.may_block)
-        admin.add_slots(cluster.core, slots, cluster.driver.now_ms())
+        admin.add_slots(cluster.core, slots, cluster.driver.now_ms(), is_bumped=is_bumped)
 
     return cluster.run_when_answered(client, args, attempt, checkpoint)
 

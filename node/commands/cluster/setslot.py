@@ -123,8 +123,12 @@ def _move_whole_slot(server: DataNode, client: Client, args: list[bytes], slot: 
 
 
 def _is_done(server: DataNode, job: Job) -> bool:
+    cluster = server.cluster
+    # The replicas of a node without slots leave. Under `min-sync-replicas`, a reply that awaits them is discarded.
+    if not cluster.core.myself.owned and not cluster.durability.is_committed(server.journal.offset):
+        return False
     # The purge waits for as long as the new owner is down.
-    is_purge_stalled = job.state is JobState.CLEANUP and not server.cluster.is_foreign(job.slots[0])
+    is_purge_stalled = job.state is JobState.CLEANUP and not cluster.is_foreign(job.slots[0])
     return job.state is JobState.SUCCESS or is_purge_stalled
 
 

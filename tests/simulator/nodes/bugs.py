@@ -252,13 +252,6 @@ BUGS = {
         "pass",
         _has_shards,
     ),
-    "setslot-during-a-job": Bug(
-        "cluster.migration.migrations:Migrations.require_no_job",
-        "set(slots)",
-        "set(slots if isinstance(slots, tuple) else ())",
-        lambda settings: _has_shards(settings) and not settings.is_sync,
-        "migrate-keys migrate-slots",
-    ),
     # Recovery
     "uninformed-primary-serves": Bug(
         "gossip.detection.detector:Detector.on_pong",

@@ -10,6 +10,7 @@ from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.checks import check_history, describe
 from pyredis_cluster.chaos.history import Event, History
 from pyredis_cluster.diagnostics.check import check_cluster, plan_repairs
+from pyredis_cluster.gossip.model.slot_map import SlotMap
 from pyredis_cluster.node.execution.client import Client
 from pyredis_cluster.node.storage.keyspace.digest import value_digest
 from pyredis_cluster.node.storage.types.list.value import List
@@ -103,8 +104,12 @@ def allowing_agreement(world: World, load: Load) -> Iterator[None]:
         yield
 
 
+def _has_marks(slot_map: SlotMap) -> bool:
+    return bool(slot_map.leaving or slot_map.open_slots()) or not all(slot_map.owned[at] for at in slot_map.arriving)
+
+
 def has_open_slots(world: World) -> bool:
-    return world.settings.is_cluster and any(node.core.slot_map.open_slots() for node in world.list_primaries())
+    return world.settings.is_cluster and any(_has_marks(node.core.slot_map) for node in world.list_primaries())
 
 
 def fix_open_slots(world: World) -> None:

@@ -11,9 +11,8 @@ from functools import partial
 from itertools import groupby
 
 from pyredis_cluster.chaos.history import Event, Operation
-from pyredis_cluster.chaos.workloads import Samples, Transfers, UniqueWrites
+from pyredis_cluster.chaos.workloads import UniqueWrites
 from pyredis_cluster.errors import NodeRefused, OperatorError
-from pyredis_cluster.gossip.model.slots import key_slot
 
 from . import checks
 from .bugs import BUGS
@@ -224,7 +223,6 @@ class Run:
             world.data_nodes[0].call("CONFIG", "SET", "cluster-durability", "async")
             return "the cluster stays in sync mode"
         if checks.has_open_slots(world):
-            self._truth.replies.on_fix()
             checks.fix_open_slots(world)
             return "slots stay open"
         for node in world.data_nodes:
@@ -252,18 +250,12 @@ class Run:
     def _read_back(self, events: list[Event]) -> None:
         """Write to every slot, read the keys of these events, and check the histories of those keys."""
         keys = {event.key for event in events if isinstance(event, Operation) and not self._load.wipes_databases}
-        keys -= {key for key in keys if self._may_be_torn(key)}
         reads = [request for each in (*self._load.workloads, self._probes) for request in each.final_reads()]
         driver = self._load.connect("direct" if self._world.settings.is_cluster else "bundled", "checker")
         with closing(driver.client):
             driver.read_all([*map(self._probes.write, self._load.tags), *(each for each in reads if each.key in keys)])
         relevant = (event for event in self._history.events if not isinstance(event, Operation) or event.key in keys)
         self._counts.update(checks.check_operations([*relevant, *self._truth.replies.losses]))
-
-    def _may_be_torn(self, key: str) -> bool:
-        """Return whether a workload's object consists of several keys, of which a loss may have hit only some."""
-        has_parts = key.partition(":")[0] in (Samples.name, Transfers.name)
-        return has_parts and key_slot(key.encode()) in self._truth.replies.torn_slots
 
     def _check_search(self, node: Node) -> str | None:
         if not self._world.settings.is_cluster and self._truth.has_rewound:

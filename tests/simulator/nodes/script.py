@@ -8,6 +8,9 @@ from .run import create_world
 from .settings import SHORT_TIMES, Persistence, SentinelSettings, Settings, Topology
 from .world import Node, World
 
+KEY_BY_KEY = {"cluster-migrate-key-by-key": "yes"}
+"""The directives of a script that moves keys with MIGRATE."""
+
 
 def build_world(
     topology: Topology,

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 from pyredis_cluster.errors import NodeRefused
-from pyredis_cluster.gossip.model.slots import pinned_slot_of
+from pyredis_cluster.gossip.model.slots import key_slot, pinned_slot_of
 
 from tests.support.processes import Processes, free_port, wait_for_cluster_ok, wait_until
 
@@ -23,7 +23,15 @@ def migrate_key_by_key(gateway: Deployment) -> None:
     gateway.cluster.move_slot("a", gateway.near, database=0)
 
 
-PLANNED = [Deployment.migrate, migrate_key_by_key, Deployment.fail_over]
+def migrate_with_setslot(gateway: Deployment) -> None:
+    """Move the whole slot, and leave its source answering ASK."""
+    source, target = gateway.far, gateway.near
+    for node, action, other in (target, "IMPORTING", source), (source, "MIGRATING", target):
+        node.call("CONFIG", "SET", "cluster-migrate-key-by-key", "no")
+        node.call("CLUSTER", "SETSLOT", key_slot(b"a"), action, other.call("CLUSTER", "MYID"))
+
+
+PLANNED = [Deployment.migrate, migrate_with_setslot, migrate_key_by_key, Deployment.fail_over]
 planned_changes = pytest.mark.parametrize("change", PLANNED)
 all_changes = pytest.mark.parametrize("change", [*PLANNED, Deployment.crash])
 

@@ -42,6 +42,7 @@ class Migration:
     """Two primaries, and a spare node that can become the replica of either."""
 
     def __init__(self, processes: Processes, **options: str) -> None:
+        options["cluster_migrate_key_by_key"] = "yes"
         self.nodes = [processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0", **options) for _ in range(3)]
         self.source, self.target, self.spare = self.nodes
         for epoch, node in enumerate(self.nodes, 1):
@@ -271,7 +272,7 @@ def test_atomic_migration_does_not_delete_the_keys_of_an_aborted_one(processes: 
 
 def add_empty_shard(processes: Processes, migration: Migration) -> ServerProcess:
     """Make a new node the target, with the spare node as its replica, and return it."""
-    target = processes.node(cluster_enabled="yes", repl_diskless_sync_delay="0")
+    target = processes.node(cluster_enabled="yes", cluster_migrate_key_by_key="yes", repl_diskless_sync_delay="0")
     target.call("CLUSTER", "MEET", "127.0.0.1", migration.source.port)
     migration.nodes.append(target)
     migration.target = target

@@ -38,11 +38,23 @@ def move_atomically(world: World, rng: Random) -> Iterator[None]:
     wait_for(world, lambda: not source.core.myself.owned >> lowest & 1)
 
 
+def move_with_setslot(world: World, rng: Random) -> Iterator[None]:
+    return _move_with_setslot(world, rng, key_by_key="no")
+
+
 def move_key_by_key(world: World, rng: Random) -> Iterator[None]:
+    return _move_with_setslot(world, rng, key_by_key="yes")
+
+
+def _move_with_setslot(world: World, rng: Random, *, key_by_key: str) -> Iterator[None]:
     (slot, *_), source, target = _choose_move(world, rng)
+    for node in (source, target):
+        node.call("CONFIG", "SET", "cluster-migrate-key-by-key", key_by_key)
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
-    for key in source.call("CLUSTER", "GETKEYSINSLOT", slot, 1000):
+    if not (keys := source.call("CLUSTER", "GETKEYSINSLOT", slot, 1000)):
+        yield
+    for key in keys:
         source.call("MIGRATE", target.address.host, target.address.port, key, 0, 1000)
         yield
     for node in (target, source):
@@ -127,7 +139,7 @@ def change_addresses(world: World, rng: Random) -> Iterator[None]:
         node.start()
 
 
-PLANNED: list[Change] = [move_atomically, move_key_by_key, fail_over, add_replica]
+PLANNED: list[Change] = [move_atomically, move_with_setslot, move_key_by_key, fail_over, add_replica]
 """No call may fail because of these."""
 FAULTS: list[Change] = [
     restart_empty,

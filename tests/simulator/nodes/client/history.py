@@ -24,7 +24,6 @@ def describe_cluster(endpoint_type: str) -> dict[str, Any]:
     """Return the options of `build_world` for a cluster that announces "ip" or "hostname" and loses no write."""
     user = "listener on >secret +@all &news &sport* &{*"
     directives = {"cluster-preferred-endpoint-type": endpoint_type, "user": user, "cluster-node-timeout": "1000"}
-    directives["cluster-allow-data-loss"] = "yes"  # MIGRATE needs it. No failover overlaps a migration here.
     modes = {"is_sync": True, "persistence": "always", "uses_hostnames": True}
     return {"topology": "cluster", "shards": 2, "replicas": 1, "directives": directives, **modes}
 

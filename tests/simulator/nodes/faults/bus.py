@@ -1,13 +1,12 @@
 """Faults that pick single messages of a cluster's protocols. The others mostly let a protocol run to its end."""
 
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial
 
-from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.errors import OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.node.cluster.migration.job import JobState
-from pyredis_cluster.resharding.migrate_keys import migrate, open_slot
 
 from ..datagrams import between, drop_kinds, drop_rumors, read_kind, reject_kinds
 from ..machine.network import Address, DatagramSocket
@@ -17,7 +16,7 @@ from ..world import Node, World
 from .failovers import take_down
 from .injection import FAULTS, Injection, Steps, fault
 from .machines import reset_streams
-from .operations import find_primaries, plan_move
+from .operations import list_setslot_steps, plan_move
 
 _ROUTINE_KINDS = {Kind.PING, Kind.PONG, Kind.GOSSIP, Kind.LEASE_REQUEST, Kind.LEASE_GRANT, Kind.BUSY}
 _DROPPED_KINDS = (
@@ -196,25 +195,32 @@ def interrupted_migration(run: Injection) -> Steps:
     thread.join()
 
 
-@fault(2, applies=lambda settings: settings.shards > 1 and not settings.is_sync)
-def interrupted_key_migration(run: Injection) -> Steps:
-    """Lose or replace either side of a slot that MIGRATE has moved in part. `fix` then has to finish the move."""
+@fault(3, applies=lambda settings: settings.shards > 1)
+def interrupted_setslot(run: Injection) -> Steps:
+    """Lose or replace either side at some step of redis-cli's move. The tool goes on until it gets an error."""
     source, target, slot = plan_move(run)
-    with read_topology([source.address], run.world.access) as topology:
-        sides = find_primaries(topology, source, target)
-        open_slot(slot, *sides)
-        if keys := source.call("CLUSTER", "GETKEYSINSLOT", slot, run.rng.randint(1, 5)):
-            migrate(slot, keys, 0, *sides)
+    steps = list_setslot_steps(run, source, target, slot)
+    done = run.rng.choice([1, 1, 1, 2, 4])
+    for step in steps[:done]:
+        step()
+    thread = run.world.operator.spawn("redis-cli", partial(_run_steps, steps[done:]))
     run.load.swarm.hammer(slot)
-    run.sleep_up_to(0.05)
+    run.sleep_up_to(run.rng.choice([0, 0.01, 0.05]))
     victim = run.choose([source, target])
     replicas = [each for primary, *others in run.world.list_shards() if primary is victim for each in others]
     with ExitStack() as stack:
-        if replicas and run.rng.random() < 0.5:
+        if replicas and run.rng.random() < 0.4:
             run.hit_one(replicas, "fails over").call("CLUSTER", "FAILOVER")
         else:
             take_down(run, victim, stack)
         yield
+    thread.join()
+
+
+def _run_steps(steps: Iterable[Callable[[], object]]) -> None:
+    with suppress(OperatorError):
+        for step in steps:
+            step()
 
 
 def _start_migration(source: Node, target_id: str, slot: int) -> None:

@@ -1,18 +1,17 @@
 """What operators and applications do to running nodes."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 
 from pyredis_cluster.admin.connections import AdminConnection
 from pyredis_cluster.admin.membership import add_node, forget_node
 from pyredis_cluster.admin.sentinel import SERVICE_NAME
-from pyredis_cluster.admin.topology import Member, Topology, read_topology
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.chaos.workloads import tag_slot
 from pyredis_cluster.errors import NodeUnreachable, OperatorError
 from pyredis_cluster.gossip.model.slot_set import slots_of
 from pyredis_cluster.resharding import reshard as resharding
-from pyredis_cluster.resharding.migrate_keys import move_slot
 from pyredis_cluster.resharding.migrate_slots import start_job
 from pyredis_cluster.resharding.reshard import Goal, Resharder
 
@@ -22,6 +21,8 @@ from ..machine.process import CALL_COST_NS
 from ..settings import Settings
 from ..world import Node
 from .injection import Injection, Steps, fault
+
+SETSLOT_TIMEOUT_MS = 60_000
 
 
 def _has_shards(settings: Settings) -> bool:
@@ -221,21 +222,41 @@ def import_slots(run: Injection) -> None:
         run.rng.choice([source, target]).call("CLUSTER", "MIGRATION", "CANCEL", "ALL")
 
 
-@fault(1.5, is_planned=True, applies=lambda settings: _has_shards(settings) and not settings.is_sync)
-def migrate_keys(run: Injection) -> None:
-    move_keys(run, *plan_move(run))
+def list_setslot_steps(run: Injection, source: Node, target: Node, slot: int) -> list[Callable[[], object]]:
+    """Return the requests with which `redis-cli --cluster reshard` moves a slot. An error reply ends its work."""
+    source_id, target_id = source.core.myself.id, target.core.myself.id
+    bystanders = [node for node in run.world.list_primaries() if node not in (source, target)]
+
+    def set_slot(node: Node, action: str, node_id: str) -> Callable[[], object]:
+        return partial(node.call, "CLUSTER", "SETSLOT", slot, action, node_id, timeout_ms=SETSLOT_TIMEOUT_MS)
+
+    def move_keys() -> None:
+        if keys := source.call("CLUSTER", "GETKEYSINSLOT", slot, 10):  # A fault has interfered.
+            source.call("MIGRATE", target.address.host, target.address.port, "", 0, 1000, "KEYS", *keys)
+
+    opening = [set_slot(target, "IMPORTING", source_id), set_slot(source, "MIGRATING", target_id)]
+    return [*opening, move_keys, *(set_slot(node, "NODE", target_id) for node in (target, source, *bystanders))]
 
 
-def find_primaries(topology: Topology, source: Node, target: Node) -> tuple[Member, Member]:
-    members = {member.address: member for member in topology.primaries}
-    if not {source.address, target.address} <= members.keys():
-        raise OperatorError("a side is not a reachable primary")
-    return members[source.address], members[target.address]
+@fault(3, is_planned=True, applies=_has_shards)
+def setslot(run: Injection) -> None:
+    """Move a slot as redis-cli does. The tool may stop at any step, and the operator may close the slot at any time."""
+    source, target, slot = plan_move(run)
+    steps = list_setslot_steps(run, source, target, slot)
+    if run.rng.random() < 0.4:
+        steps = steps[: run.rng.randrange(1, len(steps))]
+    if run.rng.random() < 0.2:
+        run.world.operator.spawn("stable", partial(_close_slot, run, run.rng.choice([source, target]), slot))
+    for step in steps:
+        run.load.swarm.hammer(slot)
+        step()
+        run.sleep_up_to(run.rng.choice([0, 0.05]))
 
 
-def move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
-    with read_topology([source.address], run.world.access) as topology:
-        move_slot(slot, *find_primaries(topology, source, target), [], lambda _: run.load.burst())
+def _close_slot(run: Injection, node: Node, slot: int) -> None:
+    run.sleep_up_to(0.05)
+    with suppress(OperatorError):
+        node.call("CLUSTER", "SETSLOT", slot, "STABLE")
 
 
 # Files

@@ -144,7 +144,7 @@ class Swarm:
         is_step = self._world.settings.is_cluster and (b"SYNCSLOTS" in data or b"RESTORE-ASKING" in data)
         if is_step and (node := self._find_data_node(machine)):
             jobs = [job for job in node.data.migrations.jobs() if job.exporting and not job.state.is_final]
-            moving = [node.core.slot_map.migrating, *(job.slots for job in jobs)]
+            moving = [node.core.slot_map.migrating, node.core.slot_map.leaving, *(job.slots for job in jobs)]
             for lane in self._lanes:
                 if any(lane.writer.slot in slots for slots in moving):
                     lane.hurry(PIPELINES_PER_MIGRATION_STEP)

@@ -11,7 +11,7 @@ NOT_GENERATED = {
     "cluster|restorebatch": "a slot migration sends it",
     "metadata|restore": "a slot migration or an AOF rewrite sends it",
     "metadata|update": "the commands that define an index are journaled as this",
-    "migrate": "the fault migrate-keys sends it",
+    "migrate": "the drill migrate-keys sends it",
     "pfdebug": "it is for debugging",
     "restore-asking": "MIGRATE sends it",
     "ts._apply": "writes to a time series are journaled as this",

@@ -150,17 +150,9 @@ class Keys:
             self._fail("wrong-data", difference)
         self._slots[slot] = {key: [_Write(entry, leader.shard)] for key, entry in _select(leader, slot).items()}
 
-    def check_open(self, slot: int, owner: Copy, target: Copy) -> None:
-        """Check a slot whose source has overridden the target's claim, and still answers ASK for the moved keys.
-
-        protocol.md: "It then owns the slot again, but not its keys. The target keeps them".
-        """
-        if difference := self.find_difference(slot, owner, _select(target, slot)):
-            self._fail("wrong-data", difference)
-
-    def find_difference(self, slot: int, copy: Copy, moved: dict[Key, Entry] | None = None) -> str:
+    def find_difference(self, slot: int, copy: Copy) -> str:
         """Describe a key of which a copy has neither the last acknowledged value nor a later one, if there is any."""
-        found = (moved or {}) | _select(copy, slot)
+        found = _select(copy, slot)
         for key in sorted(self._slots[slot] | found):
             if not self._is_allowed(key, entry := found.get(key)):
                 return f"{key} is {entry} on {copy}, not {self._list_writes(key)[-1].entry}"

@@ -18,15 +18,12 @@ class Replies:
 
     Attributes:
         losses: Tells the checker of the clients' histories which operations may have had no effect.
-        torn_slots: Those in which a loss has hit a key-by-key migration, so that keys may be "from different moments".
     """
 
     def __init__(self, world: World, copies: dict[object, Copy]) -> None:
         self.losses: list[LossWindow] = []
-        self.torn_slots: set[int] = set()
         self._world = world
         self._copies = copies
-        self._slots_with_lost_moves: set[int] = set()
 
     def _fail(self, kind: str, text: str, reason: str) -> None:
         self._world.timeline.fail(kind, f'{text}\nThe documentation says: "{reason}"')
@@ -112,20 +109,8 @@ class Replies:
         for version in versions:
             for key in version.changes:
                 starts_s[key.slot] = min(starts_s.get(key.slot, inf), 0 if version.is_move else version.time_s)
-                if version.is_move:
-                    self._slots_with_lost_moves.add(key.slot)
         for slot, start_s in starts_s.items():
             self._add_window((slot, slot), start_s, [*self._world.nodes, *self._world.retired])
-
-    def on_fix(self) -> None:
-        """If a source has lost the start of a migration, "clients cannot reach the moved keys" until now."""
-        primaries = self._world.list_primaries()
-        importing = {slot for node in primaries for slot in node.core.slot_map.importing}
-        migrating = {slot for node in primaries for slot in node.core.slot_map.migrating}
-        for slot in sorted(self._slots_with_lost_moves & importing - migrating):
-            self._add_window((slot, slot), 0, self._world.nodes)
-        self.torn_slots |= self._slots_with_lost_moves & (importing | migrating)
-        self._slots_with_lost_moves.clear()
 
     def _add_window(self, slots: tuple[int, int], start_s: float, nodes: list[Node]) -> None:
         now_s = self._world.scheduler.now_s

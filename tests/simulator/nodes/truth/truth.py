@@ -314,11 +314,7 @@ class Truth:
             self._observe_replies(source.leader)
             has_moved = not self._disks.is_override(slot, source.leader, leader)
             self._keys.on_new_owner(slot, leader.shard, has_moved=has_moved)
-            target = leader.data.cluster.core.slot_map.migrating.get(slot)
-            if target is not None and target.record.shard_id == source.leader.data.cluster.core.myself.record.shard_id:
-                self._keys.check_open(slot, leader, source.leader)
-            else:
-                self._keys.check(slot, leader)
+            self._keys.check(slot, leader)
             if is_atomic := source.leader.data.migrations.is_handing_off:
                 source.leader.ceded_slots.add(slot)
                 # The source has acknowledged the writes that these moves have brought, or still will.

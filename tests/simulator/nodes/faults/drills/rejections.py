@@ -70,8 +70,6 @@ def _list_cluster_slips(run: Injection, primary: Node, replicas: list[Node]) -> 
             yield other, f"SETSLOT {slot} NODE {other_id}", "ERR"
         if is_sync:
             yield other, f"FORGET {own_id}", "cluster-allow-data-loss"
-            yield other, f"SETSLOT {slot} IMPORTING {own_id}", "cluster-allow-data-loss"
-            yield primary, f"SETSLOT {slot} MIGRATING {other_id}", "cluster-allow-data-loss"
 
 
 @drill(lambda settings: not settings.is_slow)

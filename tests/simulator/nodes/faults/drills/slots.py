@@ -1,22 +1,25 @@
 """Drills of slot migrations and assignments."""
 
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 
+from pyredis_cluster.admin.topology import read_topology
 from pyredis_cluster.errors import NodeRefused, OperatorError
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slot_set import mask_of, slots_of
 from pyredis_cluster.gossip.ownership.voting import VOTE_HOLD_MS
 from pyredis_cluster.node.cluster.migration.job import Job, JobState
 from pyredis_cluster.node.cluster.migration.outgoing import HANDOFF_TIMEOUT_MS
+from pyredis_cluster.resharding.migrate_keys import move_slot
 
 from ...datagrams import drop_kinds
 from ...settings import Settings
 from ...world import DATA_DIRECTORY, Node
 from ..injection import Injection
-from ..operations import move_keys, plan_move, run_reshard
+from ..operations import list_setslot_steps, plan_move, run_reshard
 from .drill import (
+    configured,
     drill,
     find_line,
     list_shards,
@@ -86,10 +89,21 @@ def _delay_handoffs(run: Injection) -> AbstractContextManager[None]:
     return run.world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST]))
 
 
+@contextmanager
+def _moving_key_by_key(*nodes: Node) -> Iterator[None]:
+    """Only drills move slots key by key, because a fault during such a move can lose writes, as in Redis."""
+    with ExitStack() as stack:
+        for node in nodes:
+            stack.enter_context(configured(node, "cluster-migrate-key-by-key", "yes"))
+        yield
+
+
 def _move_keys(run: Injection, source: Node, target: Node, slot: int) -> None:
     _wait_for_votes(run)
     run.load.burst()
-    move_keys(run, source, target, slot)
+    with read_topology([source.address], run.world.access) as topology, _moving_key_by_key(source, target):
+        members = {member.address: member for member in topology.primaries}
+        move_slot(slot, members[source.address], members[target.address], [], lambda _: run.load.burst())
 
 
 def _move(run: Injection, start: Callable[[Node, Node, int], object]) -> None:
@@ -129,6 +143,25 @@ def import_slots(run: Injection) -> None:
 @drill(lambda settings: settings.shards > 1)
 def reshard(run: Injection) -> None:
     _move(run, lambda _, target, slot: run_reshard(run, target, slot))
+
+
+@drill(lambda settings: settings.shards > 1)
+def setslot(run: Injection) -> None:
+    """The source has no keys after MIGRATING. It answers ASK until NODE, and then MOVED."""
+    if run.load.wipes_databases:  # A flush fails the job.
+        return
+    source, target, slot = choose_move(run)
+    key = f"drill:{{{run.load.tag_of(slot)}}}"
+    steps = list_setslot_steps(run, source, target, slot)
+    run.load.swarm.hammer(slot)
+    for step in steps[:2]:
+        step()
+    if source.data.keyspace.count_in_slot(slot):
+        raise OperatorError(f"{source} still has keys in slot {slot}")
+    require_rejected(source, f"ASK {slot} ", "GET", key)
+    for step in steps[2:]:
+        step()
+    require_rejected(source, f"MOVED {slot} ", "GET", key)
 
 
 @drill(lambda settings: settings.shards > 1 and not settings.is_sync)
@@ -217,9 +250,10 @@ def reassign_slot(run: Injection) -> None:
     if not (unused := _list_unused_slots(run, source)):
         return
     slot = run.rng.choice(unused)
-    for node, state, partner in (target, "IMPORTING", source), (source, "MIGRATING", target):
-        node.call("CLUSTER", "SETSLOT", slot, state, partner.core.myself.id)
-        node.call("CLUSTER", "SETSLOT", slot, "STABLE")
+    with _moving_key_by_key(source, target):
+        for node, state, partner in (target, "IMPORTING", source), (source, "MIGRATING", target):
+            node.call("CLUSTER", "SETSLOT", slot, state, partner.core.myself.id)
+            node.call("CLUSTER", "SETSLOT", slot, "STABLE")
     require(run, lambda: not any(node.core.slot_map.open_slots() for node in nodes), "the slot stays open")
     source.call("CLUSTER", "DELSLOTS", slot)
     require(run, lambda: all(node.core.slot_map.unassigned == 1 << slot for node in nodes), "the slot has an owner")
@@ -246,8 +280,9 @@ def fail_over_with_an_open_slot(run: Injection) -> None:
     """The successors of both sides go on with a migration by MIGRATE, and redirect clients to each other."""
     source, target, slot = choose_move(run)
     sides = [source, target]
-    target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
-    source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
+    with _moving_key_by_key(source, target):
+        target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.core.myself.id)
+        source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.core.myself.id)
     for primary, *replicas in list_shards(run):
         if primary in sides and replicas:
             run.load.swarm.hammer(slot)
