@@ -53,7 +53,7 @@ class TestCluster:
             *("--repl-ping-replica-period", "1"),
         ]
         if self.server == OUR_SERVER:
-            self.processes[port] = ForkedNode(arguments, home / "log")
+            self.processes[port] = ForkedNode([*arguments, "--cluster-migrate-key-by-key", "yes"], home / "log")
         else:
             with open(home / "log", "ab") as log:
                 self.processes[port] = subprocess.Popen([self.server, *arguments], stdout=log, stderr=log)

@@ -16,7 +16,7 @@ from pyredis_cluster.gossip.model.effects import (
     SlotsLost,
 )
 from pyredis_cluster.gossip.model.errors import ClusterError, StaleEpoch
-from pyredis_cluster.gossip.model.member import NO_CATALOG, WITNESS, NodeRecord
+from pyredis_cluster.gossip.model.member import NO_CATALOG, WITNESS
 from pyredis_cluster.gossip.model.messages import MEET_PADDED_BYTES, Kind, RumorKind
 from pyredis_cluster.gossip.model.slot_map import HINT_MAX_MS, UNBOUND_HINT_MAX_MS
 from pyredis_cluster.gossip.ownership.voting import slots_digest
@@ -304,18 +304,6 @@ def test_primary_with_a_replica_needs_a_vote_for_each_slot_with_keys() -> None:
     assert core.myself.config_epoch == 4 and core.slot_map.owners[153] is core.myself
 
 
-def test_primary_with_a_replica_needs_a_vote_to_repeat_its_claim() -> None:
-    bench = imported()
-    core = bench.core
-    core.merge(record(4, primary_id=A, shard_id=A))
-    core.merge(SOURCE_WITH_NEW_EPOCH)
-    assert core.slot_map.importing == {150: core.nodes[B]}
-    for number in (2, 3):
-        bench.receive(number, Kind.AUTH_ACK, core.current_epoch)
-    core.tick(NOW)
-    assert core.slot_map.owners[150] is core.myself and not core.slot_map.importing
-
-
 def imported() -> Bench:
     """Return `three` after node 1 has claimed slot 150 from node 2, which has not heard of that."""
     bench = three()
@@ -326,42 +314,6 @@ def imported() -> Bench:
 
 
 SOURCE_SLOTS = slot_set.range_mask(100, 199)
-SOURCE_WITH_NEW_EPOCH = record(2, version=2, slots=SOURCE_SLOTS, config_epoch=9)
-SOURCES_SUCCESSOR = record(3, version=2, slots=SOURCE_SLOTS, config_epoch=9, shard_id="2" * 40)
-
-
-@pytest.mark.parametrize("rival", [SOURCE_WITH_NEW_EPOCH, SOURCES_SUCCESSOR], ids=["new epoch", "failover"])
-def test_target_keeps_an_imported_slot_that_the_source_reclaims_unknowingly(rival: NodeRecord) -> None:
-    bench = imported()
-    bench.core.merge(rival)
-    assert not of_type(bench.effects(), SlotsLost)
-    assert bench.core.slot_map.owners[150] is bench.core.myself
-    assert bench.core.myself.config_epoch > rival.config_epoch
-
-
-def test_unconfirmed_target_imports_a_reclaimed_slot_until_it_is_confirmed() -> None:
-    bench = imported()
-    core = bench.core
-    core.health.require_confirmation()
-    core.merge(SOURCE_WITH_NEW_EPOCH)
-    assert not of_type(bench.effects(), SlotsLost)
-    assert core.slot_map.importing == {150: core.nodes[B]}
-    core.confirm()
-    core.tick(NOW)
-    assert core.slot_map.owners[150] is core.myself
-
-
-def test_overridden_claim_is_repeated_even_if_the_source_releases_the_slot_meanwhile() -> None:
-    bench = imported()
-    core = bench.core
-    core.health.require_confirmation()  # This delays the new claim, as a vote does.
-    core.merge(SOURCE_WITH_NEW_EPOCH)
-    released = SOURCE_SLOTS & ~(1 << 150)
-    core.merge(record(2, version=99, slots=released, config_epoch=SOURCE_WITH_NEW_EPOCH.config_epoch))
-    assert core.slot_map.owners[150] is None
-    core.confirm()
-    core.tick(NOW)
-    assert core.slot_map.owners[150] is core.myself
 
 
 def test_source_can_take_back_a_slot_that_it_has_released() -> None:
@@ -580,6 +532,7 @@ def test_giving_a_slot_away_discards_replies_only_under_an_unconfirmed_claim(
 ) -> None:
     bench = three()
     core, claims = bench.core, bench.core.leadership.claims
+    admin.set_slot_migrating(core, 99, B)
     core.durability.is_sync = True
     claims.tick()
     if is_confirmed:

@@ -124,11 +124,10 @@ def test_fix_closes_an_open_slot_of_an_interrupted_reshard(nodes: RunningNodes) 
     target = next(port for port in nodes.primaries() if port != source)
     nodes.call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", nodes.node_id(source))
     nodes.call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", nodes.node_id(target))
-    nodes.call(source, "MIGRATE", "127.0.0.1", target, "key:1", 0, 5000)
+    nodes.wait_until_agreed()
     open_slot = nodes.run("redis-cli", "--cluster", "check", nodes.addresses()[0])
     assert open_slot.returncode == 1
     assert f"has slots in migrating state {slot}" in open_slot.stdout
-    assert f"has slots in importing state {slot}" in open_slot.stdout
     nodes.manage("fix", nodes.addresses()[0])
     check(nodes)
     assert_nothing_lost(nodes)

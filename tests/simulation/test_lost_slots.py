@@ -1,10 +1,8 @@
 """A primary sets the keys of a slot aside before it deletes them, unless it has handed them off."""
 
 import itertools
-from contextlib import suppress
 
 import pytest
-from pyredis_cluster.errors import NodeRefused
 from pyredis_cluster.gossip.model.messages import Kind
 from pyredis_cluster.gossip.model.slot_set import ranges
 from pyredis_cluster.gossip.model.slots import key_slot
@@ -138,7 +136,7 @@ def plan_forced_claim(world: World) -> tuple[Node, Node, int]:
     return taker, owner, next(ranges(owner.core.myself.owned))[0]
 
 
-@pytest.mark.parametrize("form", ["commands", "transaction", "slow transaction", "overtaken transaction"])
+@pytest.mark.parametrize("form", ["commands", "transaction", "slow transaction"])
 @simulated(topology="cluster", shards=2, replicas=1)
 def test_forced_claim_gets_a_voted_epoch(world: World, form: str) -> None:
     taker, owner, slot = plan_forced_claim(world)
@@ -147,11 +145,6 @@ def test_forced_claim_gets_a_voted_epoch(world: World, form: str) -> None:
             replies = connection.pipeline(list_forced_claim(slot))
         else:
             connection.pipeline([("MULTI",), *list_forced_claim(slot)])
-            if form == "overtaken transaction":  # A script cannot wait, and leaves its votes unused.
-                with suppress(NodeRefused):
-                    taker.call("EVAL", "return redis.call('CLUSTER', 'BUMPEPOCH')", 0)
-                world.scheduler.sleep(0.1)
-                assert owner.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
             world.scheduler.sleep(5 if form == "slow transaction" else 0.1)
             replies = connection.call("EXEC")
     epoch = taker.core.myself.config_epoch
@@ -165,8 +158,10 @@ def test_forced_claim_gets_a_voted_epoch(world: World, form: str) -> None:
 def test_forced_claim_without_votes_is_discarded_as_a_whole(world: World) -> None:
     taker, _, slot = plan_forced_claim(world)
     with world.network.filter_datagrams(drop_kinds([Kind.EPOCH_REQUEST])), taker.connect() as connection:
-        *_, executed, pong = connection.pipeline([("MULTI",), *list_forced_claim(slot), ("EXEC",), ("PING",)], 10_000)
-    assert (executed.code, pong) == ("EXECABORT", b"PONG") and "majority" in executed.message
+        *_, bumped, executed, pong = connection.pipeline(
+            [("MULTI",), *list_forced_claim(slot), ("EXEC",), ("PING",)], 10_000
+        )
+    assert (executed.code, pong) == ("EXECABORT", b"PONG") and "majority" in bumped.message
     assert not taker.core.myself.record.slots >> slot & 1
 
 
@@ -197,15 +192,15 @@ def test_forced_claim_stays_whole_if_the_disk_slows_down_during_it(world: World,
 
 
 @simulated(topology="cluster", shards=2, replicas=1)
-def test_forced_claim_is_discarded_if_the_node_has_been_replaced(world: World) -> None:
+def test_forced_claim_fails_if_the_node_has_been_replaced(world: World) -> None:
     taker, _, slot = plan_forced_claim(world)
     (replica,) = (node for node in world.nodes if node.core.myself.primary_id == taker.core.myself.id)
     with taker.connect() as connection:
         connection.pipeline([("MULTI",), *list_forced_claim(slot)])
         replica.call("CLUSTER", "FAILOVER")
         wait_for(world, lambda: taker.data.state.is_replica)
-        with pytest.raises(NodeRefused, match=r"EXECABORT.*replica now"):
-            connection.call("EXEC")
+        assert "has taken a later epoch" in connection.call("EXEC")[1].message
+    assert not taker.core.myself.record.slots
 
 
 @simulated(topology="cluster", shards=2, replicas=1)

@@ -358,7 +358,7 @@ def test_full_sync_ends_if_its_replica_leaves_as_the_child_exits(world: World) -
     assert replication.full_sync is None
 
 
-@simulated(topology="cluster", shards=2, replicas=1)
+@simulated(topology="cluster", shards=2, replicas=1, directives=KEY_BY_KEY)
 def test_source_deletes_an_expired_key_before_it_answers_ask(world: World) -> None:
     """Otherwise the key returns on a node whose clock is behind, and hides the target's value."""
     source, target, replica, _ = world.nodes

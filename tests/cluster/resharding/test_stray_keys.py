@@ -39,6 +39,8 @@ def nodes(tmp_path: Path) -> Iterator[tuple[Member, Member]]:
         with read_topology(LaunchedCluster.load(tmp_path / "cluster").addresses, Access()) as topology:
             source, target = topology.primaries
             source.connection.pipeline(("SET", key, key) for key in KEYS)
+            for node in (source, target):
+                node.connection.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
             target.connection.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.node_id)
             source.connection.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.node_id)
             source.connection.call("MIGRATE", "127.0.0.1", target.address.port, "", 0, 5000, "KEYS", *KEYS[:5])

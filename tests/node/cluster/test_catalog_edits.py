@@ -174,6 +174,7 @@ def test_cluster_commands_list_only_readable_keys(world: World) -> None:
     app.call("DEL", "{b}app")
     assert app.call("CLUSTER", "GETKEYSINSLOT", key_slot(b"b"), 1) == []
     [target] = (node for node in world.data_nodes if node.core.myself.owned and node is not owner)
+    owner.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     owner.call("CLUSTER", "SETSLOT", key_slot(b"b"), "MIGRATING", target.core.myself.id)
     with pytest.raises(NodeRefused, match="remaining keys"):
         app.call("CLUSTER", "GETKEYSINSLOT", key_slot(b"b"), 1)

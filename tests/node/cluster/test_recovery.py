@@ -94,6 +94,8 @@ def test_old_nodes_conf_costs_neither_side_of_a_migration_a_key(
     shard.replica.call("CONFIG", "SET", "replica-priority", 0)
     increment_and_wait(shard)
     old = {node: back_up(node, "nodes.conf") for node in (source, target)}
+    for node in (source, target):
+        node.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(source))
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", node_id(target))
     source.call("MIGRATE", target.host, target.port, KEY, 0, 10_000)
@@ -604,6 +606,8 @@ def swap_data_files(node: SimulatedServer, files: dict[str, bytes]) -> dict[str,
 def test_tools_keep_the_imported_keys_of_a_shard_without_slots(processes: SimulatedProcesses) -> None:
     source, target, replica = nodes = start_nodes(processes, 3, "async")
     meet(*nodes)
+    for node in (source, target):
+        node.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     target.call("CLUSTER", "SETSLOT", key_slot(KEY.encode()), "IMPORTING", node_id(source))
     source.call("CLUSTER", "SETSLOT", key_slot(KEY.encode()), "MIGRATING", node_id(target))
     wait_until(lambda: is_serving(source) and is_serving(target), "both serve")

@@ -29,6 +29,7 @@ class ClusterNode:
     """A cluster node that owns slots 0-8191; node b owns the others and has replica c."""
 
     def __init__(self, directory: Path, **values: str) -> None:
+        values.setdefault("cluster_migrate_key_by_key", "yes")
         path = str(directory / "nodes.conf")
         self.server = create_server(
             Config(cluster_enabled="yes", port=str(free_port()), cluster_config_file=path, **values)

@@ -334,11 +334,9 @@ def test_mode_is_changed_on_any_node_and_survives_a_restart(processes: Processes
         assert shard.primary.call("INCR", KEY) == 2
 
 
-def test_slots_migrate_under_writes_and_key_migration_needs_the_override(processes: Processes) -> None:
+def test_slots_migrate_under_writes(processes: Processes) -> None:
     shard, slot = Shard(processes), key_slot(KEY.encode())
     target = shard.spares[0]
-    with pytest.raises(ResponseError, match="cluster-allow-data-loss"):
-        target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", node_id(shard.primary))
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(increment_until_failure, shard.primary)
         wait_until(lambda: shard.primary.call("GET", KEY), "writes are flowing")

@@ -181,6 +181,7 @@ def test_busy_and_foreign_slots_are_rejected(lab: Lab) -> None:
         lab.migrate(source=lab.third)
     with pytest.raises(ResponseError, match="Slots are already served by the target node"):
         lab.migrate(target=lab.source)
+    lab.nodes.call(lab.source, "CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     lab.nodes.call(lab.source, "CLUSTER", "SETSLOT", lab.slots[0], "MIGRATING", lab.nodes.node_id(lab.target))
     with pytest.raises(ResponseError, match="Slots are being moved with CLUSTER SETSLOT"):
         lab.migrate()

@@ -162,6 +162,7 @@ def test_batch_may_hold_only_keys_of_the_imported_slots(world: World) -> None:
 @on_cluster()
 def test_an_import_leaves_the_keys_of_an_open_setslot_migration_alone(world: World) -> None:
     target, source = world.nodes
+    target.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
     wire = Caller(world, target)
     wire.send("ASKING", "SET {a}moved 1")

@@ -52,6 +52,7 @@ class Task:
 def test_invalid_requests_get_the_errors_of_redis(world: World) -> None:
     task = Task(world)
     task.target.call("CLUSTER", "DELSLOTS", 20)
+    task.target.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     task.target.call("CLUSTER", "SETSLOT", 9002, "IMPORTING", task.source.core.myself.id)
     errors = {
         **dict.fromkeys(("STATUS", "STATUS ID", "CANCEL ALL x", "CANCEL ID x y", "IMPORT 1", "IMPORT 1 2 3"), ARITY),

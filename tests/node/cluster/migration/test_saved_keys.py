@@ -1,6 +1,5 @@
 """A key that was on a disk is still served after it has moved and all nodes have been killed."""
 
-import socket
 from pathlib import Path
 
 import pytest
@@ -55,15 +54,9 @@ def wait_for_state(source: ServerProcess, state: bytes) -> None:
     wait_until(lambda: state in source.call("CLUSTER", "GETSLOTMIGRATIONS")[0], f"the job is {state!r}")
 
 
-def send_key(source: ServerProcess, target: ServerProcess) -> None:
+def move_with_setslot(source: ServerProcess, target: ServerProcess) -> None:
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.call("CLUSTER", "MYID"))
     source.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", target.call("CLUSTER", "MYID"))
-    source.call("MIGRATE", "127.0.0.1", target.port, "k", 0, 60_000)
-
-
-def move_by_key(source: ServerProcess, target: ServerProcess) -> None:
-    send_key(source, target)
-    target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
 
 
 def run_tool(seed: ServerProcess, *args: object) -> str:
@@ -90,11 +83,10 @@ def test_saved_key_survives_a_crash_after_the_handoff(processes: Processes, mode
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_saved_key_survives_a_crash_after_a_move_by_key(processes: Processes, mode: str) -> None:
+def test_saved_key_survives_a_crash_after_a_move_with_setslot(processes: Processes, mode: str) -> None:
     source, target = start_pair(processes, "rdb", mode)
     source.call("SAVE")
-    move_by_key(source, target)
-    wait_until(lambda: not [*source.directory.glob("moved-keys-*")], "the source has removed its copies")
+    move_with_setslot(source, target)
     crash(source, target)
     assert target.call("GET", "k") == b"v"
 
@@ -152,7 +144,7 @@ def test_target_that_cannot_save_does_not_get_the_slot(processes: Processes) -> 
     assert source.call("GET", "k") == b"v"
     wait_until(lambda: not target.call("CLUSTER", "COUNTKEYSINSLOT", SLOT), "the target has purged its copy")
     with pytest.raises(ResponseError, match="cannot save"):
-        move_by_key(source, target)
+        move_with_setslot(source, target)
 
 
 @pytest.mark.parametrize("mode", ["rdb", "aof"])
@@ -169,14 +161,14 @@ def test_key_that_only_a_replica_has_saved_survives(processes: Processes, mode: 
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("is_by_key", [False, True])
-def test_replica_of_the_target_saves_before_the_handoff(processes: Processes, is_by_key: bool) -> None:
+@pytest.mark.parametrize("uses_setslot", [False, True])
+def test_replica_of_the_target_saves_before_the_handoff(processes: Processes, uses_setslot: bool) -> None:
     source, target = start_pair(processes, "rdb", "rdb")
     replica = add_replica(processes, target, "rdb")
     replica.call("CONFIG", "SET", "rdb-key-save-delay", 2_000_000)
     source.call("SET", "k", "the moved value")
-    if is_by_key:
-        move_by_key(source, target)
+    if uses_setslot:
+        move_with_setslot(source, target)
     else:
         start_move(source, target)
         wait_for_state(source, b"success")
@@ -201,56 +193,18 @@ def test_only_nodes_with_persistence_save(processes: Processes) -> None:
     assert not [*source.directory.glob("dump*"), *target.directory.glob("dump*")]
 
 
-@pytest.mark.parametrize("crashes", [1, 2])
-def test_key_that_the_target_loses_in_a_move_by_key_can_be_restored(processes: Processes, crashes: int) -> None:
-    source, target = start_pair(processes, "rdb", "rdb")
-    source.call("PEXPIREAT", "k", 1 << 42)
-    send_key(source, target)
-    source.call("SAVE")
-    crash(*[target, source][:crashes])
-    target.call("CLUSTER", "SETSLOT", SLOT, "NODE", target.call("CLUSTER", "MYID"))
-    wait_until(lambda: source.info("cluster")["cluster_moved_keys_files"], "the source reports its copies")
-    assert "moved keys with MIGRATE that their target may have lost" in run_tool(source, "check")
-    wait_until(lambda: target.call("SET", "{k}other", "v"), "the target accepts writes")
-    with socket.create_connection(("127.0.0.1", target.port)) as link:
-        link.sendall(Path(source.info("cluster")["cluster_moved_keys_files"]).read_bytes())
-        wait_until(lambda: target.call("GET", "k") == b"v", "the key is restored")
-    assert target.call("PEXPIRETIME", "k") == 1 << 42
-
-
-def test_migrate_stops_while_too_many_copies_are_unconfirmed(processes: Processes) -> None:
-    source, target = start_pair(processes, "aof", "rdb")
-    paths = [source.directory / f"moved-keys-{slot}-0-dump.rdb.resp" for slot in range(100)]
-    for path in paths:
-        path.touch()
+def test_check_reports_the_copies_of_moved_keys_that_an_earlier_release_has_left(processes: Processes) -> None:
+    source, _ = start_pair(processes, "aof", "rdb")
+    (path := source.directory / "moved-keys-1-0-dump.rdb.resp").touch()
     crash(source)
-    with pytest.raises(ResponseError, match="Too many moved-keys"):
-        send_key(source, target)
-    paths[0].unlink()
-    move_by_key(source, target)
-    assert target.call("DBSIZE") == 1
+    assert "moved keys with MIGRATE that their target may have lost" in run_tool(source, "check")
+    path.unlink()
+    assert not source.info("cluster")["cluster_moved_keys_files"]
 
 
-def test_migrate_keeps_a_key_whose_copy_cannot_be_saved(processes: Processes) -> None:
-    source, target = start_pair(processes, "rdb", "rdb")
-    source.call("SET", "{k}second", "v")
-    send_key(source, target)
-    (path,) = source.directory.glob("moved-keys-*")
-    aside = path.rename(source.directory / "aside")
-    path.mkdir()
-    migrate = "MIGRATE", "127.0.0.1", target.port, "{k}second", 0, 60_000, "REPLACE"
-    with pytest.raises(ResponseError, match="Can't save copies"):
-        source.call(*migrate)
-    assert source.call("GET", "{k}second") == b"v"
-    path.rmdir()
-    aside.rename(path)
-    source.call(*migrate)
-    assert path.read_bytes().count(b"RESTORE") == 2
-
-
-def test_caches_write_nothing_in_a_move_by_key(processes: Processes) -> None:
+def test_caches_write_nothing_in_a_move_with_setslot(processes: Processes) -> None:
     source, target = start_pair(processes, "manual", "manual")
-    move_by_key(source, target)
+    move_with_setslot(source, target)
     assert not [*source.directory.glob("*dump*"), *target.directory.glob("*dump*")]
 
 

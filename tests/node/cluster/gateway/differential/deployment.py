@@ -34,6 +34,7 @@ SETTINGS = {
     "save": "''",
     "enable-debug-command": "yes",
     "user": "admin on >admin ~* &* +@all",
+    "cluster-migrate-key-by-key": "yes",
     "masteruser": "admin",
     "masterauth": "admin",
     # A loaded machine must cause neither an unplanned failover nor a TRYAGAIN.
