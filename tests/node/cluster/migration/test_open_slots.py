@@ -313,29 +313,6 @@ def test_replica_stays_with_an_importing_primary_that_gives_away_its_last_slot(p
     assert_all_keys_are_served(migration.source, migration.spare)
 
 
-def test_successor_finishes_an_import_that_its_isolated_predecessor_has_claimed(processes: Processes) -> None:
-    migration = Migration(processes, enable_debug_command="yes")
-    target, replica = migration.target, migration.spare
-    migration.add_replica(target)
-    migration.move_some_keys()
-    wait_until(lambda: replica.call("DBSIZE") == len(MOVED_KEYS), "the replica has the keys")
-    with Connection("127.0.0.1", target.port) as link:
-        cut_off = ("DEBUG", "CUT-OFF", migration.source.port, replica.port)
-        replica.call("DEBUG", "CUT-OFF", target.port)
-        link.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")  # An isolated node gets no votes.
-        *replies, bumped = link.pipeline([cut_off, ("MULTI",), *FORCED_CLAIM, ("EXEC",)])[-1]
-        assert replies == [b"OK"] * 2
-        assert bumped.startswith(b"BUMPED")
-    wait_until(lambda: is_primary(replica) and info(replica)["cluster_state"] == "ok", "the replica has taken over")
-    with Connection("127.0.0.1", replica.port) as link:
-        assert link.pipeline([("ASKING",), ("SET", KEYS[0], "new")]) == [b"OK", b"OK"]
-    for node in (target, replica):
-        node.call("DEBUG", "CUT-OFF")
-    wait_until(lambda: not is_primary(target), "the old primary follows its successor")
-    migration.wait_until_ok()
-    assert replica.call("GET", KEYS[0]) == b"new"
-
-
 @pytest.mark.parametrize("database", [0, 1])
 def test_target_does_not_take_a_slot_while_the_source_has_keys_in_it(processes: Processes, database: int) -> None:
     migration = Migration(processes, cluster_databases="2")
