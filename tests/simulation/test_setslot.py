@@ -182,6 +182,15 @@ def test_failed_job_leaves_the_slot_on_the_source(world: World, is_sync: bool) -
     assert (list_marks(source), source.call("STRLEN", "b")) == ([], 10_000)
 
 
+@simulated(**CLUSTER, directives=DATABASES)
+def test_slot_of_under_a_megabyte_moves_without_a_fork(world: World) -> None:
+    source, target = world.nodes[:2]
+    send(source, *(["SET", f"{{b}}{number}", bytes(range(250)) * 4] for number in range(500)))
+    source.machine.can_fork = False
+    open_slot(source, target)
+    assert target.call("DBSIZE") == 500
+
+
 @in_both_modes
 @simulated(**CLUSTER, directives=DATABASES)
 def test_slot_can_move_back_before_setslot_node(world: World, is_sync: bool) -> None:
@@ -236,6 +245,18 @@ def test_no_write_is_lost_if_a_side_fails_between_two_steps(world: World, done: 
     stage.finish()
     fix_open_slots(world)
     assert not has_open_slots(world)
+
+
+@simulated(topology="cluster", shards=2, persistence="always", is_sync=True)
+def test_job_does_not_pause_writes_for_as_long_as_a_reply_is_held(world: World) -> None:
+    source, target = world.nodes[:2]
+    barrier = source.data.cluster.durability.barrier
+    original = type(barrier).held_since_ms
+    type(barrier).held_since_ms = property(lambda self: 0 if self is barrier else original.fget(self))
+    with pytest.raises(NodeRefused, match="the last writes did not commit"):
+        open_slot(source, target)
+    type(barrier).held_since_ms = original
+    assert source.call("SET", "b", 1) == b"OK"
 
 
 @simulated(topology="cluster", shards=2, persistence="always", is_sync=True)

@@ -69,6 +69,9 @@ SAVE_REPEAT_MS = 1_000
 PAUSED_SAVE_WAIT_MS = 1_000
 """How long writes stay paused for the target's second snapshot. After that, the handoff is postponed."""
 
+SETSLOT_INLINE_SCALE = 8
+"""CLUSTER SETSLOT runs a job for every slot. Encoding for about 10 ms is cheaper than a fork for each."""
+
 HANDOFF_ATTEMPTS_MAX = 3
 COMMIT_POLL_MS = 1
 
@@ -254,7 +257,8 @@ class OutgoingMigration:
 
     async def _send_snapshot(self) -> None:
         job, migrations, databases = self.job, self._migrations, self._context.keyspace.databases
-        if (small := take_small_snapshot(databases, job.slots)) is None:
+        scale = SETSLOT_INLINE_SCALE if job.slots[0] in self._cluster.core.slot_map.leaving else 1
+        if (small := take_small_snapshot(databases, job.slots, scale=scale)) is None:
             await self._until(lambda: not migrations.has_snapshot_child)  # Each child can copy much of the memory.
             persistence = migrations.replication.persistence
             try:

@@ -69,12 +69,13 @@ def _rewrite(entry: Entry) -> Commands:
     return map(unwrap_optional, rewrite_key(*entry[1:]))
 
 
-def take_small_snapshot(databases: Sequence[Database], slots: Sequence[int]) -> Pipeline | None:
-    """Return the whole snapshot, or None if it is too large to take without forking. Takes bounded time."""
+def take_small_snapshot(databases: Sequence[Database], slots: Sequence[int], *, scale: int = 1) -> Pipeline | None:
+    """Return the whole snapshot, or None if it exceeds `scale` times the inline limits. Takes bounded time."""
     pipeline, arguments = Pipeline(), 0
+    max_arguments, max_bytes = scale * INLINE_MAX_ARGUMENTS, scale * INLINE_MAX_BYTES
     for args, keys in _steps(databases, slots):
         arguments += len(args) + keys
-        if arguments > INLINE_MAX_ARGUMENTS or len(pipeline.data) + sum(map(len, args)) > INLINE_MAX_BYTES:
+        if arguments > max_arguments or len(pipeline.data) + sum(map(len, args)) > max_bytes:
             return None
         pipeline.add(encode_command(args), keys)
     return pipeline
