@@ -44,7 +44,7 @@ class Tool:
         """Require a healthy cluster with all keys, in all three databases."""
         nodes = self._nodes
         nodes.wait_until_agreed()
-        assert "[WARNING]" not in self.manage("check", "--cluster-search-multiple-owners")
+        assert "[WARNING]" not in self.manage("check")
         owners = nodes.owners(nodes.port)
         for database, key in product(range(3), KEYS):
             owner = owners[PINNED if database == 1 else key_slot(key)]

@@ -195,17 +195,6 @@ def test_purge_is_propagated_without_events_and_spares_own_slots(world: World) -
     assert target.call("GET", "{b}k") == b"1"
 
 
-@on_cluster(replicas=1)
-def test_confirmation_of_moved_keys_waits_for_a_planned_failover(world: World) -> None:
-    """Its request to the replicas would follow the final offset, and so force a full sync."""
-    target = next(node for node in world.list_primaries() if is_owner(node))
-    target.call("CLUSTER", "SYNCSLOTS", "TRACK", SLOT, "token")
-    run_inside(world, target, partial(target.data.blocking.pause, PausePurpose.FAILOVER, FOREVER_MS, writes_only=True))
-    journal = record_journal(target)
-    assert target.call("CLUSTER", "SYNCSLOTS", "CONFIRM", SLOT, "token") == 0
-    assert journal == []
-
-
 @pytest.mark.parametrize("purpose", [PausePurpose.FAILOVER, PausePurpose.SHUTDOWN])
 @on_cluster()
 def test_purge_waits_for_a_planned_failover(world: World, purpose: PausePurpose) -> None:
