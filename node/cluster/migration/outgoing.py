@@ -69,6 +69,9 @@ SAVE_REPEAT_MS = 1_000
 PAUSED_SAVE_WAIT_MS = 1_000
 """How long writes stay paused for the target's second snapshot. After that, the handoff is postponed."""
 
+SETSLOT_INLINE_SCALE = 8
+"""CLUSTER SETSLOT runs a job for every slot. Encoding for about 10 ms is cheaper than a fork for each."""
+
 HANDOFF_ATTEMPTS_MAX = 3
 COMMIT_POLL_MS = 1
 
@@ -195,8 +198,8 @@ class OutgoingMigration:
             for _ in range(HANDOFF_ATTEMPTS_MAX):
                 await self._catch_up()
                 self._pause_writes()
-                await self._wait_for_held_replies()
                 timeout = self._start_timeout(HANDOFF_TIMEOUT_MS, lambda: "the target did not answer in time")
+                await self._wait_for_held_replies(timeout._replace(explain=lambda: "the last writes did not commit"))
                 if await self._drain(timeout):
                     await self._hand_off(timeout)
                 # Resume writes until the target has saved. That suffices unless more reach a disk here meanwhile.
@@ -254,7 +257,8 @@ class OutgoingMigration:
 
     async def _send_snapshot(self) -> None:
         job, migrations, databases = self.job, self._migrations, self._context.keyspace.databases
-        if (small := take_small_snapshot(databases, job.slots)) is None:
+        scale = SETSLOT_INLINE_SCALE if job.slots[0] in self._cluster.core.slot_map.leaving else 1
+        if (small := take_small_snapshot(databases, job.slots, scale=scale)) is None:
             await self._until(lambda: not migrations.has_snapshot_child)  # Each child can copy much of the memory.
             persistence = migrations.replication.persistence
             try:
@@ -309,10 +313,11 @@ class OutgoingMigration:
         cause = core.health.reason or "the voters are slow, or busy with a failover or another handoff"
         return f"no majority approved the handoff in time ({cause}); run `pyredis-cluster check`"
 
-    async def _wait_for_held_replies(self) -> None:
+    async def _wait_for_held_replies(self, timeout: _Timeout) -> None:
         """Let the last writes be answered, because a node that loses its last slot discards its held replies."""
         paused_ms = self._cluster.driver.now_ms()
         while self._cluster.durability.barrier.held_since_ms <= paused_ms:
+            self._check_timeout(timeout)
             await self._reactor.sleep(COMMIT_POLL_MS)
 
     async def _drain(self, timeout: _Timeout) -> bool:

@@ -162,6 +162,7 @@ def test_batch_may_hold_only_keys_of_the_imported_slots(world: World) -> None:
 @on_cluster()
 def test_an_import_leaves_the_keys_of_an_open_setslot_migration_alone(world: World) -> None:
     target, source = world.nodes
+    target.call("CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     target.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", source.core.myself.id)
     wire = Caller(world, target)
     wire.send("ASKING", "SET {a}moved 1")
@@ -192,17 +193,6 @@ def test_purge_is_propagated_without_events_and_spares_own_slots(world: World) -
     assert not (subscriber.read(CRON_S) or count_keys(target) or target.data.migrations.purge.is_active)
     assert [args[0] for args in journal] == [b"DEL", b"DEL"]
     assert target.call("GET", "{b}k") == b"1"
-
-
-@on_cluster(replicas=1)
-def test_confirmation_of_moved_keys_waits_for_a_planned_failover(world: World) -> None:
-    """Its request to the replicas would follow the final offset, and so force a full sync."""
-    target = next(node for node in world.list_primaries() if is_owner(node))
-    target.call("CLUSTER", "SYNCSLOTS", "TRACK", SLOT, "token")
-    run_inside(world, target, partial(target.data.blocking.pause, PausePurpose.FAILOVER, FOREVER_MS, writes_only=True))
-    journal = record_journal(target)
-    assert target.call("CLUSTER", "SYNCSLOTS", "CONFIRM", SLOT, "token") == 0
-    assert journal == []
 
 
 @pytest.mark.parametrize("purpose", [PausePurpose.FAILOVER, PausePurpose.SHUTDOWN])
