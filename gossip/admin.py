@@ -11,10 +11,19 @@ from ipaddress import ip_address
 from .core import ClusterCore
 from .model.effects import DropData, SlotMapChanged
 from .model.errors import AnswerPending, ClusterError, StaleEpoch
-from .model.member import BEHIND, COUNTER_STEP_MAX, LEARNER, NEVER, ClusterNode, NodeRecord, is_valid_host, random_id
+from .model.member import (
+    BEHIND,
+    COUNTER_STEP_MAX,
+    LEARNER,
+    NEVER,
+    NOT_A_PRIMARY,
+    ClusterNode,
+    NodeRecord,
+    is_valid_host,
+    random_id,
+)
 from .model.nodes_conf import BUS_PORT_OFFSET
-from .model.position import NO_DATA
-from .model.slot_map import beats, drop_moves
+from .model.slot_map import drop_moves
 from .model.slot_set import ALL_SLOTS
 from .ownership.key_migration import ANY_SLOT
 
@@ -306,9 +315,7 @@ def reset(core: ClusterCore, *, hard: bool, has_keys: bool, now_ms: float) -> No
         core.voter.forget()
         _rename(core, replace(core.myself.record, id=random_id(core.rng), version=0, config_epoch=0))
     flags = core.myself.record.flags & ~(LEARNER | BEHIND)
-    core.change_self(
-        primary_id="", shard_id=random_id(core.rng), slots=0, flags=flags, promotion_epoch=0, final_position=NO_DATA
-    )
+    core.change_self(primary_id="", shard_id=random_id(core.rng), slots=0, flags=flags, **NOT_A_PRIMARY)
     core.leadership.on_role_changed()
 
 
@@ -340,7 +347,8 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float, *, is_bump
     claimants = [node for node in core.nodes.values() if node.record.slots & mask]
     # 1. `redis-cli --cluster fix` queues DELSLOTS, ADDSLOTS and BUMPEPOCH. 2. Before EXEC, the slot's owner takes a
     # later epoch. 3. This node would acknowledge writes to the slot, until that epoch took the slot back.
-    if is_bumped and (not core.myself.is_primary or any(beats(node, core.myself) for node in claimants)):
+    is_outranked = any(node.config_epoch >= core.myself.config_epoch for node in claimants)
+    if is_bumped and (is_outranked or not core.myself.is_primary):
         raise ClusterError("Another node has taken a later epoch since BUMPEPOCH was queued, try again")
     may_override = core.config.allow_data_loss and (is_bumped or all(node.failed for node in claimants))
     if core.durability.is_sync and claimants and not may_override:
@@ -352,18 +360,17 @@ def add_slots(core: ClusterCore, slots: Sequence[int], now_ms: float, *, is_bump
 
 
 def outrank_unseen_claims(core: ClusterCore, slots: Iterable[int], now_ms: float, *, may_wait: bool) -> bool:
-    """Take a new epoch by vote before claiming unassigned slots, in sync mode or after a removal, and return True.
+    """Take a new epoch by vote before claiming unassigned slots, and return True.
 
-    Otherwise return False. The slots are then claimed under the current epoch, as in Redis.
+    A node that is alone or cannot wait returns False, and claims the slots under its current epoch, as in Redis.
 
     Raises:
         AnswerPending: Until a majority has voted.
     """
-    # 1. A is cut off and claims a slot, or is removed while it owns the slot. 2. B claims it, and serves writes.
-    # 3. A returns. If A's epoch were higher, B would delete those writes.
+    # 1. A claims a slot that B takes for free: A is cut off, has been removed, or has forgotten that it released it.
+    # 2. B claims the slot, and serves writes. 3. A returns. If A's epoch were higher, B would delete those writes.
     core.advance(now_ms)
-    is_needed = (core.durability.is_sync or core.removals.entries) and len(core.nodes) > 1
-    if not is_needed or not core.myself.is_primary or any(core.slot_map.owners[slot] for slot in slots):
+    if len(core.nodes) == 1 or not core.myself.is_primary or any(core.slot_map.owners[slot] for slot in slots):
         return False
     if not may_wait:
         _require_async(core, "Inside MULTI, a claim cannot wait for a majority")

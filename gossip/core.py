@@ -21,8 +21,8 @@ from .durability.acceptor import Acceptor
 from .durability.claims import ClaimConfirmation
 from .durability.followers import Followers
 from .durability.leadership import Leadership
-from .failover.disk_handover import DiskHandover
 from .failover.election import Election
+from .failover.handover import Handover
 from .failover.manual import FailoverPause
 from .failover.replica_migration import ReplicaMigration
 from .failover.roles import Roles
@@ -145,7 +145,7 @@ class ClusterCore:
         self.replica_migration = ReplicaMigration(
             config, clock, view, outbox, registry, detector, health, self.copies, self.roles, self.election
         )
-        self.disk_handover = DiskHandover(replication, clock, view, copies, self.leadership, self.election)
+        self.handover = Handover(replication, clock, view, detector, health, self.leadership, self.election)
 
         self.removals = Removals(view, outbox, saved)
         self.merger = Merger(
@@ -370,7 +370,7 @@ class ClusterCore:
         health = self.health
         self.detector.tick(None if health.confirmed else health.probe_for_confirmation, is_isolated=health.is_isolated)
         self.replica_migration.tick()
-        self.disk_handover.tick()
+        self.handover.tick()
         self.rediscovery.tick()
         self.roles.tick()
         self.config_epoch.tick()

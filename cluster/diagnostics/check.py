@@ -266,7 +266,9 @@ def find_stalled_slots(topology: Topology) -> set[int]:
     """Return the slots that are migrating to an unreachable node. Closing them would hide the keys that it has."""
     stalled: set[int] = set()
     for primary in topology.primaries:
-        stalled.update(slot for slot, target in primary.myself.migrating.items() if target in topology.unreachable)
+        # A slot that has moved as a whole is still marked, but closing it hides no keys.
+        moves = primary.myself.migrating.items()
+        stalled |= {slot for slot, target in moves if target in topology.unreachable}.intersection(primary.myself.slots)
         # A source that got the final CLUSTER SETSLOT NODE first is the only node to know where the slot went.
         for node_id in topology.unreachable.keys() & primary.views.keys():
             stalled.update(slot for slot in primary.views[node_id].slots if slot not in topology.owners)

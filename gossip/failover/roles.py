@@ -16,7 +16,7 @@ from ..model.config import ClusterConfig
 from ..model.deltas import record_rumor
 from ..model.effects import BecomePrimary, BecomeReplica, SlotMapChanged, SlotsLost
 from ..model.interfaces import LocalReplication
-from ..model.member import BEHIND, NEVER, STOPPED, ClusterNode, NodeRecord
+from ..model.member import BEHIND, NEVER, NOT_A_PRIMARY, STOPPED, ClusterNode, NodeRecord
 from ..model.messages import Kind
 from ..model.position import LEADING, NO_DATA
 from ..model.slot_map import drop_moves
@@ -146,9 +146,7 @@ class Roles:
             slots=0,
             config_epoch=0,
             flags=self._myself.record.flags & ~BEHIND,
-            promotion_epoch=0,
-            final_position=NO_DATA,
-            shrink_position=NO_DATA,
+            **NOT_A_PRIMARY,
         )
         if self._slot_map.expire_hints(
             inf, self._view.nodes.values()

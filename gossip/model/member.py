@@ -243,6 +243,10 @@ class NodeRecord:
         return (self.config_epoch, bool(self.boot), self.packed) > (other.config_epoch, bool(other.boot), other.packed)
 
 
+NOT_A_PRIMARY: Final = {"claim_age": 0, "promotion_epoch": 0, "final_position": NO_DATA, "shrink_position": NO_DATA}
+"""The fields that a node clears when it stops leading its shard."""
+
+
 def first_version(config_epoch: int) -> int:
     """Return the lowest version of a record with this config epoch.
 

@@ -112,7 +112,7 @@ BODIES: dict[int, tuple[type, ...]] = {
     Kind.LEASE_REQUEST: (int, int),  # epoch, the sender's clock in microseconds
     Kind.LEASE_GRANT: (int, int, int),  # the same, and how many milliseconds the sender's fsyncs take
     Kind.KEYS_REQUEST: (int, int),  # slot or 16384 for all, nonce
-    Kind.KEYS_ANSWER: (int, int, int),  # slot, nonce, number of keys
+    Kind.KEYS_ANSWER: (int, int, int, bool),  # slot, nonce, number of keys, a field that only protocol 10 reads
     # promised epoch, whether the recipient has that promise, digest of the members, their changes, CatalogStamp
     Kind.CATALOG_VOTE: (int, bool, int, int, int, int, int, int, int),
     Kind.CATALOG_REQUEST: (int, bool, int, int, int, int, int, int, int, int),  # the same, and an epoch or 0

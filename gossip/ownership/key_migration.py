@@ -76,10 +76,10 @@ class KeyMigration:
         slot, nonce = message.body
         if not self._replication.loading():
             keys = self._replication.count_keys(slot if slot < ANY_SLOT else None)
-            self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys))
+            self._outbox.send_to(sender, Kind.KEYS_ANSWER, (slot, nonce, keys, False))
 
     def on_answer(self, sender: ClusterNode, message: Message) -> None:
-        slot, nonce, keys = message.body
+        slot, nonce, keys, _ = message.body
         query = self._queries.get((sender, slot))
         if query is not None and query.nonce == nonce:
             query.answer = keys

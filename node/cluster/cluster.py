@@ -48,7 +48,6 @@ class Cluster:
         self._context = context
         self._blocking = blocking
         self._dispatcher = dispatcher
-        self._requests = 0
 
     @property
     def my_id(self) -> str:
@@ -141,26 +140,10 @@ class Cluster:
         return not self.durability.is_sync or self.core.leadership.claims.is_confirmed(self.core.myself.owned)
 
     def request_failover(self) -> bool:
-        """Ask this primary's replicas to take over in a manual failover. Return False if none can.
-
-        Repeat the call until this node is a replica: each one asks the next candidate, the most suitable first.
-        """
-        core = self.core
-        replicas = [
-            node
-            for node in core.member_index.replicas_of(self.my_id)
-            if node.electable and not node.failed and not core.detector.evidence(node)
-        ]
-        if not replicas or not core.is_serving() or core.health.is_isolated:
-            return False
-        if not core.election.pause.is_active:
-            replicas.sort(key=lambda node: (node.record.priority, node.id))
-            replica = replicas[self._requests % len(replicas)]
-            self._requests += 1
-            with self.driver.changing():
-                core.advance(self.driver.now_ms())
-                core.election.request_manual(replica, self.my_id, core.myself.config_epoch)
-        return True
+        """Ask a replica to take over, or return False if none can. Repeat the call until this node is a replica."""
+        with self.driver.changing() as core:
+            core.advance(self.driver.now_ms())
+            return core.handover.request()
 
     def set_shutting_down(self, *, is_shutting_down: bool) -> None:
         """Keep this node from replacing its primary while it is shutting down."""

@@ -45,6 +45,8 @@ def start_moving(cluster: RunningNodes, key: str) -> tuple[int, int, int]:
     slot = cluster.call(cluster.port, "CLUSTER", "KEYSLOT", key)
     source = cluster.owners(cluster.port)[slot]
     target = next(port for port in cluster.primaries() if port != source)
+    for node in (source, target):
+        cluster.call(node, "CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     cluster.call(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", cluster.node_id(source))
     cluster.call(source, "CLUSTER", "SETSLOT", slot, "MIGRATING", cluster.node_id(target))
     cluster.call(source, "MIGRATE", "127.0.0.1", target, key, 0, 5000)

@@ -66,6 +66,7 @@ def test_fix_chooses_between_two_holders_of_an_unowned_slot_only_with_the_flag()
     ports = [node.port for node in LaunchedCluster.load(DEFAULT_DIRECTORY).nodes]
     with redis.Redis(port=ports[0]) as first, redis.Redis(port=ports[1]) as second:
         first.set("b", "new")
+        second.config_set("cluster-migrate-key-by-key", "yes")
         second.cluster("SETSLOT", 3300, "IMPORTING", first.cluster("MYID"))
         second.pipeline(transaction=False).execute_command("ASKING").set("b", "old").execute()
         first.cluster("DELSLOTS", 3300)

@@ -107,6 +107,8 @@ def test_replies_cannot_be_turned_off(session: Session) -> None:
 
 def test_an_ask_is_followed_for_one_command(cluster: RunningNodes, session: Session) -> None:
     first, second = cluster.ports
+    for node in (first, second):
+        cluster.call(node, "CONFIG", "SET", "cluster-migrate-key-by-key", "yes")
     cluster.call(second, "CLUSTER", "SETSLOT", 3300, "IMPORTING", cluster.node_id(first))
     cluster.call(first, "CLUSTER", "SETSLOT", 3300, "MIGRATING", cluster.node_id(second))
     try:

@@ -155,14 +155,6 @@ def test_open_slot_cannot_be_taken_in_a_transaction(cluster: LocalCluster) -> No
     assert target.call("GET", f"{KEY}left") == b"kept"
 
 
-def test_taking_an_empty_open_slot_needs_the_override(cluster: LocalCluster) -> None:
-    source = cluster.primary_for("empty")
-    target = next(node for node in map(cluster.primary_for, "abcdef") if node is not source)
-    slot = target.call("CLUSTER", "KEYSLOT", "empty")
-    with cluster.moving_slot("empty", target), pytest.raises(NodeRefused, match="cluster-allow-data-loss"):
-        target.call("CLUSTER", "SETSLOT", slot, "NODE", target.call("CLUSTER", "MYID"))
-
-
 @pytest.mark.long
 def test_moving_slot_finishes_after_failovers_and_an_exception(cluster: LocalCluster) -> None:
     primary, _, _ = roles(cluster)
