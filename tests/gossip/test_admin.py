@@ -375,7 +375,7 @@ def test_foreign_slot_that_is_taken_without_a_bump_returns_to_its_owner(command:
     if command == "addslots":
         admin.add_slots(core, [150], NOW)
     else:
-        admin.set_slot_node(core, 150, A, keys=0, now_ms=NOW)
+        admin.set_slot_node(core, 150, A, keys=0, now_ms=NOW, may_wait=False)
     core.tick(NOW + UNBOUND_HINT_MAX_MS)
     assert core.slot_map.owners[150] is core.nodes[B]
     assert not core.myself.record.slots >> 150 & 1

@@ -148,7 +148,7 @@ def test_forced_claim_gets_a_voted_epoch(world: World, form: str) -> None:
             world.scheduler.sleep(5 if form == "slow transaction" else 0.1)
             replies = connection.call("EXEC")
     epoch = taker.core.myself.config_epoch
-    assert replies == [b"OK", b"OK", b"BUMPED %d" % epoch]
+    assert replies == [b"OK", b"OK", b"%b %d" % (b"STILL" if form == "commands" else b"BUMPED", epoch)]
     assert owner.core.voter.voted_for(epoch) == taker.core.myself.id
     settle(world)
     assert all(node.core.slot_map.owners[slot].id == taker.core.myself.id for node in world.nodes)
