@@ -44,7 +44,6 @@ class ClaimConfirmation:
         """The config epoch and the slots that a majority has confirmed."""
         self._ballot: Ballot | None = None
         self._requested_slots = 0
-        self._saved_digest = -1
 
     # The primary
 
@@ -97,9 +96,7 @@ class ClaimConfirmation:
         if (epoch, digest) != (sender.config_epoch, slots_digest(sender.owned)):
             self._outbox.send_to(sender, Kind.GOSSIP, (), slot_rumors(self._view, sender))
         elif membership == self._registry.membership_digest():
-            if self._saved_digest != self._view.digest:  # Requests may be repeated faster than a disk can save.
-                self._saved_digest = self._view.digest
-                self._outbox.persist()
+            self._outbox.persist_records()
             self._outbox.send_to(
                 sender, Kind.CLAIM_ANSWER, (epoch, digest, not self._voter.has_granted_later(sender)), ()
             )

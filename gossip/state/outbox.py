@@ -40,6 +40,7 @@ class Outbox:
         self.stats = BusStats()
         self._persist_now = self._persist_durably = False
         self._persist_by_ms = inf
+        self._saved_digest = -1
         self.affects_data_plane = False
         """Whether the effects must be applied before the next input. Until then, a driver may batch inputs."""
         self._effects: list[Effect] = []
@@ -61,6 +62,11 @@ class Outbox:
         self._clock.mark_dirty()
         self._persist_now = True
         self._persist_durably |= durable
+
+    def persist_records(self) -> None:
+        """Like `persist`, unless the last save was durable and had the current records."""
+        if self._saved_digest != self._view.digest:
+            self.persist()
 
     def persist_lazily(self) -> None:
         self._clock.mark_dirty()
@@ -141,6 +147,7 @@ class Outbox:
         effects = self._effects
         if self._persist_now or self._clock.now_ms >= self._persist_by_ms:
             effects.insert(0, Persist(snapshot(), durable=self._persist_durably, is_required=self._persist_now))
+            self._saved_digest = self._view.digest if self._persist_durably else -1
             self._persist_now = self._persist_durably = False
             self._persist_by_ms = inf
         effects += self._sends
