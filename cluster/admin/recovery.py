@@ -134,7 +134,7 @@ def _find_remedy(topology: Topology, primary_id: str) -> str:
     primary, shard = topology.members.get(primary_id), topology.shard_of(primary_id)
     if not shard:
         return (
-            "Start its nodes, the replicas first. If they are gone for good, give up their keys with "
+            "Start its nodes (in async mode, the replicas first). If they are gone for good, give up their keys with "
             "`fix --with-unreachable-primaries --allow-data-loss`."
         )
     best = find_best_copy(shard)

@@ -31,8 +31,6 @@ def choose_defaults(spec: ClusterSpec, nodes: Sequence[Member]) -> dict[str, str
     else:
         require_third_voter(spec)
         defaults = sync_settings(spec.replicas)
-        if not spec.durability and all(each["appendonly"] == "no" for each in own):
-            defaults["appendonly"] = "no"
         if minimum := max(int(each[MIN_REPLICAS]) for each in own):
             defaults[MIN_REPLICAS] = str(minimum)
     # `everysec` is no choice: it is Redis's default, and loses acknowledged writes when all nodes are killed.

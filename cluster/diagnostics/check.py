@@ -91,7 +91,7 @@ def check_cluster(topology: Topology, *, with_repairs: bool = True) -> Findings:
     if Kind.SYNC_WITHOUT_AOF in kinds and _read_entry(members, "appendonly") != "no":
         found.append(Finding(Kind.AOF_OFF_UNCONFIRMED, "the AOF is off in sync mode, but the catalog does not say so"))
     repairs = plan_repairs(topology)
-    found += (Finding(Kind.BROKEN_SLOTS, detail) for detail in _describe_repairs(repairs))
+    found += (Finding(Kind.BROKEN_SLOTS, detail) for detail in describe_repairs(repairs))
     return Findings(found, repairs)
 
 
@@ -242,11 +242,15 @@ def find_outage(topology: Topology) -> str | None:
     return None
 
 
-def _describe_repairs(repairs: list[SlotRepair]) -> list[str]:
+def describe_repairs(repairs: list[SlotRepair]) -> list[str]:
+    """Return one line for each kind of problem, with its slots."""
     by_problem: dict[str, list[int]] = {}
     for repair in repairs:
         by_problem.setdefault(repair.problem, []).append(repair.slot)
-    return [f"slots {format_slots(slots)}: each {problem}" for problem, slots in by_problem.items()]
+    return [
+        f"slot {slots[0]} {problem}" if len(slots) == 1 else f"slots {format_slots(slots)}: each {problem}"
+        for problem, slots in by_problem.items()
+    ]
 
 
 def plan_repairs(topology: Topology, with_unreachable: bool = False) -> list[SlotRepair]:

@@ -73,9 +73,9 @@ class NodeProbe:
         with self.connect() as connection:
             pong, server = connection.pipeline([("PING",), ("INFO", "server")])
         if isinstance(pong, ResponseError):
-            if pong.code not in ("BEHIND", "LOADING"):
+            if pong.code not in ("BEHIND", "LOADING", "MISCONF"):
                 raise NodeRefused(self.address, "PING", pong.message)
-            return pong.code == "BEHIND"  # Sentinel is about to make it a replica.
+            return pong.code != "LOADING"  # A replica is about to take over, if there is one.
         # Another process may have just taken the port, in which case ours is about to exit.
         return isinstance(server, ResponseError) or f"process_id:{self.process.pid}\r\n".encode() in server
 

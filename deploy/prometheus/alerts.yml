@@ -65,7 +65,8 @@ groups:
       severity: critical
     annotations:
       summary: A node has damaged data files
-      remedy: If the shard has no good copy, stop the node and run `inspect --repair` on its directory.
+      remedy: Its log says which. Check its volume. If files are damaged and the shard has no good copy, stop the node and
+        run `inspect --repair` on its directory.
   - alert: PyredisSetAsideFailed
     expr: redis_findings{kind="set_aside_failed"} > 0
     for: 1m

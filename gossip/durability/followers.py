@@ -94,8 +94,8 @@ class Followers:
         self._followers: dict[str, _Follower] = {}
         self._acks: dict[str, tuple[int, int]] = {}
         """The incarnation and the offset of each replica that has acknowledged something on its current link."""
-        self._copying: dict[str, None] = {}
-        """The replicas that are in a full sync."""
+        self._stalled: dict[str, None] = {}
+        """The replicas that will acknowledge nothing for a while. See `on_stalled`."""
         self._banned_until_ms: dict[str, float] = {}
         self._lease_needed_ms = self._lease_asked_ms = self._excused_until_ms = -inf
         self._checked_ms = clock.now_ms
@@ -124,19 +124,19 @@ class Followers:
         follower = self._followers.get(node_id)
         if before is not None and before[0] == incarnation:
             return follower is not None and before[1] < follower.join_offset <= offset
-        self._copying.pop(node_id, None)
+        self._stalled.pop(node_id, None)
         if follower is not None:
             follower.join_offset = self._replication.offset()  # It may have lost what it had acknowledged.
         return True
 
     def on_link_closed(self, node_id: str) -> None:
         self._acks.pop(node_id, None)
-        self._copying.pop(node_id, None)
+        self._stalled.pop(node_id, None)
 
-    def on_full_sync(self, node_id: str) -> None:
-        """Record that a replica has to copy the whole dataset, which is too long to wait for."""
-        self._acks.pop(node_id, None)  # Its old link may still be open.
-        self._copying[node_id] = None
+    def on_stalled(self, node_id: str) -> None:
+        """Record that a replica has to copy the whole dataset or cannot write, which is too long to wait for."""
+        self._acks.pop(node_id, None)  # Its link may still be open.
+        self._stalled[node_id] = None
 
     def acknowledged_offset(self, offset: int) -> int:
         """Return how much of this node's stream, which ends at `offset`, all followers have, or -1."""
@@ -201,7 +201,7 @@ class Followers:
     def tick(self) -> None:
         now_ms, offset = self._clock.now_ms, self._replication.sent_offset()
         stall_ms, self._checked_ms = now_ms - self._checked_ms - CHECK_PERIOD_MS, now_ms
-        has_stalled = stall_ms > self._config.node_timeout_ms / 2
+        was_away = stall_ms > self._config.node_timeout_ms / 2
         if stall_ms > STALL_MIN_MS:  # A slow write takes the followers about as long.
             self._excused_until_ms = max(
                 self._excused_until_ms, now_ms + min(2 * stall_ms, self._config.node_timeout_ms)
@@ -211,9 +211,9 @@ class Followers:
             _, acked_offset = self._acks.get(node_id, (0, -1))
             if acked_offset > follower.acked_offset:
                 follower.acked_offset, follower.acked_at_ms = acked_offset, now_ms
-            if has_stalled or acked_offset >= follower.owed_offset:
+            if was_away or acked_offset >= follower.owed_offset:
                 follower.owed_offset, follower.owed_since_ms = offset, now_ms
-            if has_stalled:
+            if was_away:
                 follower.asked_since_ms = inf
             needs_check |= acked_offset < offset or follower.delay_ms == inf
         # A follower that only waits for its disk still grants a lease.
@@ -242,7 +242,7 @@ class Followers:
     def _is_usable(self, node_id: str) -> bool:
         """Return whether a node is up, belongs to this shard and keeps up with the leader."""
         node = self._view.nodes.get(node_id)
-        if node is None or node.failed or node.is_stopped or node_id in self._copying:
+        if node is None or node.failed or node.is_stopped or node_id in self._stalled:
             return False
         if node.record.shard_id != self._myself.record.shard_id:
             return False
@@ -255,6 +255,7 @@ class Followers:
         state = "does not keep up" if self._is_late(follower) else "does not answer"
         self._outbox.log("warning", f"Replica {node.label} {state}, so writes will no longer wait for it.")
         self._banned_until_ms[node_id] = self._clock.now_ms + self._config.node_timeout_ms
+        self._acks.pop(node_id, None)  # It may join again only once it acknowledges again.
         return False
 
     def _has_waited(self, follower: _Follower, since_ms: float, timeout_ms: float) -> bool:

@@ -135,7 +135,7 @@ class DataEffects:
 
     def _delete_slots(self, effect: effects.SlotsLost) -> None:
         """Delete the keys of lost slots here and on the replicas (Redis: delKeysInSlot)."""
-        self.durability.announce_new_owners(effect.slots)
+        self.durability.journal_slots(effect.slots)
         self.migrations.on_slots_lost([*slot_set.slots_of(effect.slots)])
 
     def _adopt_unsharded_databases(self) -> None:

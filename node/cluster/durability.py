@@ -1,5 +1,6 @@
 """Apply the core's decisions on leadership and durability to commands, replies and the replication stream."""
 
+import logging
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -30,12 +31,18 @@ from .critical import CORE_INPUT, CORE_SECTION
 from .driver import CoreDriver
 from .in_sync import InSyncReplicas
 
+log = logging.getLogger("pyredis")
+
 HANDSHAKE_WAIT_MS: Final = 1000
 """How long a replica's handshake waits for this node to become the leader."""
 
 SWITCH_LAG_MAX_MS: Final = 100
 """At a switch to async mode, held replies are sent unless they have been stuck for longer than this."""
 
+_NO_FSYNC: Final = (
+    "The cluster is in sync mode, but this node does not sync each write to an AOF. If all nodes of its shard crash, "
+    "acknowledged writes can be lost. Set `appendonly yes` and `appendfsync always`."
+)
 _NOT_ENOUGH_REPLICAS: Final = CommandError("Not enough in-sync replicas to write.", "NOREPLICAS")
 _UNREPLICATED: Final = CommandError(
     "The latest writes are not on enough replicas to be read. Run `pyredis-cluster check` to find "
@@ -100,6 +107,8 @@ class Durability:
         self.replication.set_synchronous(self.is_sync, core.durability.incarnation)
         halt_reason = core.leadership.halt_reason
         holds_output = self.is_sync and core.myself.is_primary and not core.myself.is_witness and not halt_reason
+        if self.is_sync and not was_synchronous and not core.myself.is_witness and not self._syncs_each_write():
+            log.warning(_NO_FSYNC)
         if holds_output:
             if not was_synchronous:
                 self._in_sync.replicated_changes, self._has_unreplicated_writes = self.context.keyspace.dirty, False
@@ -112,6 +121,9 @@ class Durability:
             self._in_sync.disable()
         self.context.admission.toggle(Admission.SYNC_HALTED, CHECK_ANY, _reject_data_command, on=bool(halt_reason))
         self.blocking.check_conditions()
+
+    def _syncs_each_write(self) -> bool:
+        return bool(self._config.appendonly and self._config.appendfsync == "always")
 
     def _may_send_held_output(self) -> bool:
         """Return whether the cluster has switched to async mode, in which this node would have sent that output."""
@@ -199,15 +211,18 @@ class Durability:
         for entry in self._journal.epoch.entries():
             self._journal.append_control(entry)
 
-    def announce_new_owners(self, slots: int) -> None:
-        """Journal the loss of `slots` before their keys are deleted, so that no copy without the keys claims them."""
+    def journal_slots(self, lost: int = 0) -> None:
+        """Journal which slots this primary has, so that a copy of its data shows which slots it has the keys of.
+
+        Call this after a claim, and before the keys of `lost` slots are deleted. Their new owners' records come first.
+        """
         if self.is_sync:
-            for node in (*self._core.slot_map.owners_of(slots), self._core.myself):
+            for node in (*self._core.slot_map.owners_of(lost), self._core.myself):
                 self._journal.record = node.record.packed
                 self._journal.append_control(record_entry(node.record.packed))
 
     def snapshot_aux(self) -> dict[bytes, bytes]:
-        """Return this primary's record as an AUX field, because a full sync skips the `announce_new_owners` entries."""
+        """Return this primary's record as an AUX field, because a full sync skips the `journal_slots` entries."""
         myself = self._core.myself
         return {RECORD_AUX: myself.record.packed} if self.is_sync and myself.is_primary else {}
 
@@ -248,14 +263,14 @@ class Durability:
         self.on_stream_record(self._journal.record)
 
     def on_files_loaded(self) -> None:
-        """Correct an old nodes.conf that still gives this shard slots whose keys it has deleted."""
+        """Correct an old nodes.conf that lacks the last move of slots to or from this shard."""
         with suppress(Dropped):
             record, core = unpack_record(self._journal.record), self._core
             if record.id in core.nodes and record.shard_id == core.myself.record.shard_id:
                 core.merge(record)
 
     def on_stream_record(self, packed: bytes) -> None:
-        """Merge a record from `announce_new_owners` or `snapshot_aux`."""
+        """Merge a record from `journal_slots` or `snapshot_aux`."""
         try:
             record = unpack_record(packed)
         except Dropped:
@@ -309,10 +324,10 @@ class Durability:
                     self.driver.apply_effects_soon()
             self._in_sync.on_ack()
 
-    def on_full_sync(self, node_id: str) -> None:
+    def on_stalled(self, node_id: str) -> None:
         if self.is_sync:
             with CORE_SECTION:
-                self._core.leadership.followers.on_full_sync(node_id)
+                self._core.leadership.followers.on_stalled(node_id)
             self.driver.apply_effects_soon()
 
     def on_link_closed(self, node_id: str) -> None:

@@ -65,7 +65,8 @@ class Kind(Enum):
     )
     DAMAGED_FILES = (
         "problem", "node", "A node has damaged data files",
-        "If the shard has no good copy, stop the node and run `inspect --repair` on its directory.",
+        "Its log says which. Check its volume. If files are damaged and the shard has no good copy, stop the node and "
+        "run `inspect --repair` on its directory.",
     )
     SET_ASIDE_FAILED = (
         "problem", "node", "A node cannot save writes that only it may have",

@@ -61,7 +61,9 @@ def describe_sync_conflict(host: str, port: int) -> str:
 def _examine_copy(name: str, info: Info, *, has_slots: bool) -> Iterator[Finding]:
     flags = info.get("cluster_data_flags", "")
     if "damaged" in flags:
-        yield Finding(Kind.DAMAGED_FILES, f"{name} has damaged data files, and waits for a good copy")
+        yield Finding(
+            Kind.DAMAGED_FILES, f"{name} has damaged, missing or outdated data files, and waits for a good copy"
+        )
     elif has_slots and (rejection := find_write_rejection(name, info)):
         yield rejection
     elif "unhealthy" in flags:

@@ -210,7 +210,7 @@ class PrimarySide:
             raise CommandError("This master has rejected the replica's PSYNC, and so also rejects its SYNC")
         link.answers_psync = answers_psync
         if self._replication.hooks.shard and link.node_id:
-            self._replication.hooks.shard.on_full_sync(link.node_id)
+            self._replication.hooks.shard.on_stalled(link.node_id)
         self.full_syncs[reason] += 1
         if self.backlog is None:
             self.identity.renew()
@@ -374,8 +374,11 @@ class PrimarySide:
             self.replica_saves += has_new_save
             link.synced_offset = max(link.synced_offset, synced_offset)
             link.acknowledge(offset, self._clock.monotonic_ms)
-            if self._replication.hooks.shard and link.node_id and not is_volatile:
-                self._replication.hooks.shard.on_ack(link.node_id, link.incarnation, offset)
+            if (shard := self._replication.hooks.shard) and link.node_id:
+                if is_volatile:
+                    shard.on_stalled(link.node_id)
+                else:
+                    shard.on_ack(link.node_id, link.incarnation, offset)
             if self.backlog is not None:
                 link.push(self.backlog, self.sendable_offset)
 

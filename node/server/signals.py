@@ -48,8 +48,11 @@ def watch_signals(server: Server) -> Callable[[], Awaitable[None]]:
             signal.signal(signal.SIGINT, on_sigint)
             for number in queued:
                 handle(number)
-            async for number in signals:
-                handle(number)
+            try:
+                async for number in signals:
+                    handle(number)
+            finally:
+                signal.set_wakeup_fd(-1)  # Trio closes that socket before it unsets it, and a signal may come between.
 
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGINT):

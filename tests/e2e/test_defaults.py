@@ -192,7 +192,7 @@ def test_scaling_down_to_a_pair_adds_a_witness() -> None:
         ([], "async", CACHE),
         (DEPLOYED, None, SAFE),
         (DEPLOYED, "async", ("async", "yes", "everysec")),
-        ([("appendonly", "no")], None, ("sync", "no", "always")),
+        ([("appendonly", "no")], None, SAFE),
         ([("appendonly", "no"), ("cluster-durability", "async")], None, CACHE),
         ([("appendonly", "no"), ("cluster-durability", "async")], "sync", SAFE),
     ],

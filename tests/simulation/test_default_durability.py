@@ -201,3 +201,38 @@ def test_slow_command_on_the_primary_does_not_count_against_its_replica(world: W
     primary.call("DEBUG", "SLEEP", 2, timeout_ms=5000)
     primary.call("INCR", KEY)
     assert primary.core.leadership.chosen == chosen
+
+
+@pytest.mark.parametrize("fault", ["busy replica", "full replica", "full primary"])
+@simulated(shards=3, **DEFAULTS, directives={"cluster-node-timeout": 2000, "cluster-busy-timeout": 20_000})
+def test_node_that_stays_stuck_holds_no_write_up_for_long(world: World, fault: str) -> None:
+    leader, stuck = world.nodes[::3]
+    if fault == "full primary":
+        leader, stuck = stuck, leader
+    if fault == "busy replica":
+        world.operator.spawn("sleep", lambda: stuck.call("DEBUG", "SLEEP", 8, timeout_ms=10_000))
+    else:
+        stuck.machine.disk.free_bytes = 0
+    wait_for(world, lambda: can_commit(leader))
+    for _ in range(60):
+        world.scheduler.sleep(0.1)
+        leader.call("INCR", KEY, timeout_ms=500)
+    assert leader.core.leadership.followers.ids() == []
+
+
+@simulated(shards=3, **DEFAULTS)
+def test_data_files_correct_old_nodes_conf_files_on_all_nodes(world: World) -> None:
+    source, _, target, *_ = world.nodes
+    old = {node: read_file(node.machine.disk, NODES_FILE) for node in world.nodes}
+    source.call("SET", KEY, "moved")
+    slot = key_slot(KEY.encode())
+    source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.core.myself.id)
+    wait_for(world, lambda: not source.call("DBSIZE"))
+    settle(world)
+    for node in world.nodes:
+        node.machine.cut_power()
+    for node, content in old.items():
+        put_file(node.machine.disk, NODES_FILE, content)
+        node.start()
+    settle(world)
+    assert target.call("GET", KEY) == b"moved"

@@ -383,6 +383,8 @@ def _report_local(operator: Operator, cluster: LaunchedCluster, created: CreateR
     _explain_guarantee(operator, created)
     shown = DEFAULT_DIRECTORY if cluster.directory == DEFAULT_DIRECTORY.absolute() else cluster.directory
     count = len(cluster.nodes)
+    if witnesses := count - sum(1 + len(shard.replicas) for shard in created.shards):
+        console.print(f"\nWitnesses, which vote but have no data: {witnesses}")
     console.print(f"\nStarted {counted(count, 'node')}, with data and logs in {shown}.")
     console.print(f"Clients without cluster support can connect to {cluster.plain_url}", highlight=False)
     console.print("Try next:\n")

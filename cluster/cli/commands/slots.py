@@ -10,6 +10,7 @@ from rich.progress import BarColumn, TaskID, TextColumn, TimeElapsedColumn
 from rich.progress import Progress as Bar
 
 from ..._util.invocation import format_command
+from ..._util.terminal import counted
 from ...admin.balance import SlotUsage, plan_balance
 from ...admin.durability import allowing_data_loss, describe_replica_shortage, unsafe_in_sync_mode
 from ...admin.losses import Loss, Risk, require_allowed
@@ -18,6 +19,7 @@ from ...admin.plan import REBALANCE_THRESHOLD_PERCENT, Move, rebalance_plan, res
 from ...admin.topology import Topology
 from ...admin.waiting import wait_for
 from ...diagnostics.check import (
+    describe_repairs,
     find_abandoned_slots,
     find_outage,
     find_stalled_slots,
@@ -426,11 +428,8 @@ def fix(
                 "its files, run `check` on another member. To form a cluster, use `create`. "
                 "To repair a cluster of one node, use CLUSTER ADDSLOTSRANGE."
             )
-        by_problem: dict[str, list[int]] = {}
-        for repair in repairs:
-            by_problem.setdefault(repair.problem, []).append(repair.slot)
-        for problem, slots in by_problem.items():
-            operator.console.print(f"  {len(slots):>6} slots, each {problem}: {format_slots(slots)}")
+        for line in describe_repairs(repairs):
+            operator.console.print(line)
         if Risk.DATA not in allowed:
             require_allowed(_list_repair_losses(topology, repairs), allowed)
         confirm(f"Repair {len(repairs)} slots?", yes)
@@ -443,7 +442,9 @@ def fix(
         overridden = topology.primaries if Risk.DATA in allowed else ()
         with allowing_data_loss(overridden), _bar(operator, len(repairs), "fixing") as (bar, task):
             outcome = fix_slots(topology, repairs, lambda _: bar.advance(task), discard_hidden=discard_hidden_copies)
-    operator.console.print(f"{outcome.slots_fixed} slots repaired, {outcome.keys_moved} keys moved")
+    operator.console.print(
+        f"{counted(outcome.slots_fixed, 'slot')} repaired, {counted(outcome.keys_moved, 'key')} moved"
+    )
     _require_serving(target, FIX_RECOVERY_S)
 
 

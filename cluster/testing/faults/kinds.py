@@ -245,9 +245,8 @@ def _has_replicas(request: Request, servers: Servers) -> bool:
 
 
 def _replicates_later(request: Request, servers: Servers) -> bool:
-    return (
-        _has_replicas(request, servers) and servers.read_setting(request.link.address, "cluster-durability") != "sync"
-    )
+    is_sync = servers.group.is_cluster and servers.read_setting(request.link.address, "cluster-durability") == "sync"
+    return _has_replicas(request, servers) and not is_sync
 
 
 @_fault("pause-replication", "topology", "the replicas fell behind", needs=_replicates_later, swept_if=_writes_now)

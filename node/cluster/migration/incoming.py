@@ -282,6 +282,7 @@ class IncomingMigration:
             usual_ms = FSYNCS_PER_RELEASE * core.stats.fsync_ms + int(2 * core.clock.round_trip_ms)
             migrations.pause_writes(self.job, RELEASE_WAIT_MS + usual_ms)
             self._cluster.claim_slots(self.job.slots, epoch)
+            self._cluster.durability.journal_slots()
         except CommandError as error:
             migrations.resume_writes(self.job)
             return error.encode()

@@ -67,7 +67,7 @@ class Journal:
         self.open_slots = OpenSlots()
         self.epoch = DataEpoch()
         self.record = b""
-        """The last RECORD. It shows which slots the shard has given up, and therefore lacks the keys of."""
+        """The last RECORD. It shows which slots the shard had after its last move of slots."""
         self.has_partial_transaction = False
         """Whether this replica failed within a transaction. Until a full sync, it serves no data and is not intact."""
         self.has_local_writes = False

@@ -31,7 +31,9 @@ def run(node: Member, *args: object) -> Result:
 @pytest.fixture
 def nodes(tmp_path: Path) -> Iterator[tuple[Member, Member]]:
     """Yield the source and the slotless target of a migration that has moved half of the slot's keys."""
-    created = CliRunner().invoke(cli, ["create", "--nodes", "1", "--port", "0", "--dir", str(tmp_path / "cluster")])
+    created = CliRunner().invoke(
+        cli, ["create", "--nodes=1", "--port=0", "--durability=async", "--dir", str(tmp_path / "cluster")]
+    )
     assert created.exit_code == 0, created.output
     try:
         added = CliRunner().invoke(cli, ["add-node", "--dir", str(tmp_path / "cluster")])

@@ -81,6 +81,8 @@ def test_unknown_durability_is_rejected() -> None:
 def test_gateway_on_another_node_reveals_nothing_uncommitted(cluster: LocalCluster) -> None:
     primary, replica, gateway = roles(cluster)
     with ExitStack() as stack:
+        primary.call("CONFIG", "SET", "min-sync-replicas", 1)  # Otherwise it would drop the frozen replica.
+        stack.callback(primary.call, "CONFIG", "SET", "min-sync-replicas", 0)
         subscriber, blocked, writer, reader = (connect(stack, gateway) for _ in range(4))
         send(subscriber, f"SUBSCRIBE __keyspace@0__:{KEY}")
         receive_until(subscriber, b":1\r\n")

@@ -77,6 +77,7 @@ def test_healthy_replica_beats_a_preferred_one_that_cannot_save(processes: Proce
     assert "cannot write to its disk" in run_tool(healthy, "check")
     wait_until(lambda: in_sync(unhealthy), "it follows the new primary")
     unhealthy.call("CONFIG", "SET", "cluster-allow-data-loss", "yes")
+    healthy.call("CONFIG", "SET", "replica-priority", 0)  # In sync mode, it would get the shard back.
     unhealthy.call("CLUSTER", "FAILOVER", "FORCE")
     wait_until(lambda: "rejects writes with MISCONF" in run_tool(healthy, "check"), "check reports the primary")
     unhealthy.kill()
