@@ -29,6 +29,7 @@ def require_down(world: World, node: Node) -> None:
         node.call("GET", KEY)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("is_sync", [True, False])
 @pytest.mark.parametrize("event", ["restart", "failover"])
 @simulated(topology="cluster", shards=3, persistence="always")
@@ -84,6 +85,7 @@ def test_primary_on_an_older_volume_waits_for_the_dropped_node(
     assert dropped.call("GET", KEY) == b"acknowledged"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("idle_s", [0, 3])
 @pytest.mark.parametrize("victim", [0, 3], ids=["primary", "replica"])
 @simulated(shards=3, **DEFAULTS)
@@ -112,6 +114,7 @@ def test_one_copy_is_enough_after_all_nodes_have_stopped_cleanly(world: World, m
     assert survivor.call("GET", KEY) == b"acknowledged"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("volume_was", ["running", "stopped"])
 @pytest.mark.parametrize("end", ["stop", "crash"])
 @simulated(shards=3, **DEFAULTS)
@@ -141,7 +144,8 @@ def test_older_volume_does_not_pass_for_a_clean_restart(world: World, volume_was
     assert replica.call("GET", KEY) == b"acknowledged"
 
 
-@pytest.mark.parametrize("down_s", [0, 3])
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("down_s", [3, 0])
 @pytest.mark.parametrize("full_s", [0, 0.1, 0.7, 4])
 @pytest.mark.parametrize("is_idle", [False, True])
 @simulated(shards=3, **DEFAULTS)

@@ -483,7 +483,6 @@ def test_stale_replica_is_elected_and_exports_a_slot(stage: Stage) -> None:
     stage.sleep(0.05)
     stage.kill(a)
     stage.drop(Kind.PROMISE, everyone, [c])
-    stage.set_requests("none", c)  # A held reply would also keep it from handing off.
     stage.force_failover(c)
     stage.wait_for(lambda: is_primary(c))
     stage.migrate(c, b)

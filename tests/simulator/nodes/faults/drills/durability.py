@@ -65,8 +65,9 @@ def stop_cleanly(world: World, *nodes: Node) -> None:
 
     def stop(node: Node) -> None:
         node.is_supervised = False
-        with suppress(NodeUnreachable):
-            node.call("SHUTDOWN", timeout_ms=20_000)
+        for _ in range(3):  # A primary that loses its replicas may close the connection after AUTH.
+            with suppress(NodeUnreachable):
+                node.call("SHUTDOWN", timeout_ms=20_000)
 
     for thread in [world.operator.spawn("stop", partial(stop, node)) for node in nodes]:
         thread.join()
