@@ -361,7 +361,7 @@ def test_fix_repairs_open_slots_stray_keys_and_uncovered_slots(directory: Path) 
             primary.connection.pipeline([("CLUSTER", "DELSLOTS", uncovered)])
     result = run("check", "--dir", directory)
     assert result.exit_code == 1
-    assert f"slots {loaded}: each has an unfinished migration" in result.output
+    assert f"slot {loaded} has an unfinished migration" in result.output
     result = run("fix", "--yes", "--dir", directory)
     assert result.exit_code == 0, result.output
     assert "3 slots repaired" in result.output
