@@ -115,6 +115,9 @@ class Followers:
     def ids(self) -> list[str]:
         return [*self._followers]
 
+    def has(self, node_id: str) -> bool:
+        return node_id in self._followers
+
     # Acknowledgements
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> bool:

@@ -194,7 +194,7 @@ class Leadership:
         self.is_forced &= self._myself.is_primary
         self._set_behind(is_behind=False)
 
-    def end_epoch(self) -> None:
+    def require_new_epoch(self) -> None:
         """In sync mode, commit nothing more until this leader has a later epoch."""
         if self.chosen is not None:
             self._step_down()

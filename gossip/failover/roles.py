@@ -255,7 +255,7 @@ class Roles:
             if node is not self._myself:
                 self._outbox.send_to(node, Kind.GOSSIP, (), (record_rumor(self._myself),))
         if not is_stopped:
-            self._leadership.end_epoch()  # Some nodes may go on taking that position for the end of the epoch.
+            self._leadership.require_new_epoch()  # Some nodes may still take that position for the epoch's end.
 
     def _follow_lost_slots(self, primary: ClusterNode) -> bool:
         """Follow the new owner if `primary` has lost all its slots, and return whether that happened.

@@ -315,7 +315,7 @@ class Durability:
         return node_id in self._core.nodes
 
     def is_follower(self, node_id: str) -> bool:
-        return node_id in self._core.leadership.followers.ids()
+        return self._core.leadership.followers.has(node_id)
 
     def on_ack(self, node_id: str, incarnation: int, offset: int) -> None:
         if self.is_sync:

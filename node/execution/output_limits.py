@@ -116,7 +116,7 @@ class OutputLimits:
         size = connection.unsent_bytes + coming_bytes
         hard_bytes, soft_bytes = limit.hard_bytes, limit.soft_bytes
         if connection.client.flags & CLIENT_REPLICA and connection.client.feed is not None:
-            size = connection.client.feed.excess_bytes(connection.client)
+            size = connection.client.feed.count_limited_bytes(connection.client)
             # A limit below the backlog size would disconnect replicas that the backlog can still serve.
             if size <= self._config.repl_backlog_size:
                 hard_bytes = soft_bytes = 0

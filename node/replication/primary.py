@@ -103,7 +103,7 @@ class PrimarySide:
         if self.full_sync is not None:
             self.full_sync.on_drained()
 
-    def excess_bytes(self, client: Client) -> int:
+    def count_limited_bytes(self, client: Client) -> int:
         """Return how much of a replica's unsent stream counts against its `client-output-buffer-limit`.
 
         A replica that writes wait for has room for the largest request as well. It is dropped soon if it lags.
